@@ -1,7 +1,7 @@
 """Generate the protobuf modules from ``proto/`` and commit the result.
 
-Usage, in a virtual environment with ``grpcio-tools==1.76.0`` (its code is of the protobuf 6.31 line, which every
-protobuf from 6.31.1 to 7 accepts; a newer generator would raise the lower bound)::
+Usage, in a virtual environment with ``grpcio-tools==1.86.1`` (its code needs protobuf 7.35.1; a newer generator could
+raise the lower bound in ``pyproject.toml``)::
 
     python tools/generate_stubs.py [--baseline]
 

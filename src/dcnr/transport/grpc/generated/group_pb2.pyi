@@ -28,7 +28,7 @@ class GroupOffer(_message.Message):
     port: int
     takes_notes: bool
     kernel_gflops: float
-    def __init__(self, version: _Optional[int] = ..., numeric_class: _Optional[str] = ..., node_types: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ..., memory_bytes: _Optional[int] = ..., threads: _Optional[int] = ..., gflops: _Optional[float] = ..., port: _Optional[int] = ..., takes_notes: bool = ..., kernel_gflops: _Optional[float] = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., numeric_class: _Optional[str] = ..., node_types: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ..., memory_bytes: _Optional[int] = ..., threads: _Optional[int] = ..., gflops: _Optional[float] = ..., port: _Optional[int] = ..., takes_notes: _Optional[bool] = ..., kernel_gflops: _Optional[float] = ...) -> None: ...
 
 class GroupWelcome(_message.Message):
     __slots__ = ("idle",)

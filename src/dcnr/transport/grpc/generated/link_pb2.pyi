@@ -175,7 +175,7 @@ class Hello(_message.Message):
     begun: _messages_pb2.TensorFrame
     begun_bytes: int
     takes_bundles: bool
-    def __init__(self, descriptor: _Optional[_Union[_messages_pb2.Descriptor, _Mapping]] = ..., nonce: _Optional[str] = ..., expected: _Optional[str] = ..., previous: _Optional[str] = ..., says_alive: bool = ..., begun: _Optional[_Union[_messages_pb2.TensorFrame, _Mapping]] = ..., begun_bytes: _Optional[int] = ..., takes_bundles: bool = ...) -> None: ...
+    def __init__(self, descriptor: _Optional[_Union[_messages_pb2.Descriptor, _Mapping]] = ..., nonce: _Optional[str] = ..., expected: _Optional[str] = ..., previous: _Optional[str] = ..., says_alive: _Optional[bool] = ..., begun: _Optional[_Union[_messages_pb2.TensorFrame, _Mapping]] = ..., begun_bytes: _Optional[int] = ..., takes_bundles: _Optional[bool] = ...) -> None: ...
 
 class Alive(_message.Message):
     __slots__ = ("read_bytes", "unwanted", "question", "answer")
@@ -197,7 +197,7 @@ class Piece(_message.Message):
     last: bool
     answer: bool
     data: bytes
-    def __init__(self, last: bool = ..., answer: bool = ..., data: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, last: _Optional[bool] = ..., answer: _Optional[bool] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class Bundle(_message.Message):
     __slots__ = ("frames",)
@@ -229,4 +229,4 @@ class Chunk(_message.Message):
     answer: bool
     cut: bool
     data: bytes
-    def __init__(self, frame: _Optional[int] = ..., header: _Optional[_Union[_messages_pb2.TensorFrame, _Mapping]] = ..., size: _Optional[int] = ..., offset: _Optional[int] = ..., last: bool = ..., answer: bool = ..., cut: bool = ..., data: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, frame: _Optional[int] = ..., header: _Optional[_Union[_messages_pb2.TensorFrame, _Mapping]] = ..., size: _Optional[int] = ..., offset: _Optional[int] = ..., last: _Optional[bool] = ..., answer: _Optional[bool] = ..., cut: _Optional[bool] = ..., data: _Optional[bytes] = ...) -> None: ...

@@ -129,7 +129,7 @@ class Capabilities(_message.Message):
     serving_gpu: ServingGpu
     version: str
     kernel_gflops: float
-    def __init__(self, cores: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., numeric_class: _Optional[str] = ..., class_facts: _Optional[_Iterable[str]] = ..., gflops: _Optional[float] = ..., threads: _Optional[int] = ..., workers: _Optional[int] = ..., accelerator: _Optional[str] = ..., catalogue: _Optional[str] = ..., hostname: _Optional[str] = ..., node_types: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ..., data_from: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., contributing_class: _Optional[str] = ..., upload_limit_bytes_per_s: _Optional[float] = ..., member_bytes: _Optional[_Iterable[int]] = ..., member_threads: _Optional[int] = ..., portable_class: _Optional[str] = ..., portable_gflops: _Optional[float] = ..., libraries: _Optional[_Iterable[str]] = ..., accelerator_gflops: _Optional[float] = ..., accelerator_bytes: _Optional[int] = ..., often_away: bool = ..., pinned_cores: _Optional[_Iterable[int]] = ..., serving_gpu: _Optional[_Union[ServingGpu, _Mapping]] = ..., version: _Optional[str] = ..., kernel_gflops: _Optional[float] = ...) -> None: ...
+    def __init__(self, cores: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., numeric_class: _Optional[str] = ..., class_facts: _Optional[_Iterable[str]] = ..., gflops: _Optional[float] = ..., threads: _Optional[int] = ..., workers: _Optional[int] = ..., accelerator: _Optional[str] = ..., catalogue: _Optional[str] = ..., hostname: _Optional[str] = ..., node_types: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ..., data_from: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., contributing_class: _Optional[str] = ..., upload_limit_bytes_per_s: _Optional[float] = ..., member_bytes: _Optional[_Iterable[int]] = ..., member_threads: _Optional[int] = ..., portable_class: _Optional[str] = ..., portable_gflops: _Optional[float] = ..., libraries: _Optional[_Iterable[str]] = ..., accelerator_gflops: _Optional[float] = ..., accelerator_bytes: _Optional[int] = ..., often_away: _Optional[bool] = ..., pinned_cores: _Optional[_Iterable[int]] = ..., serving_gpu: _Optional[_Union[ServingGpu, _Mapping]] = ..., version: _Optional[str] = ..., kernel_gflops: _Optional[float] = ...) -> None: ...
 
 class ServingGpu(_message.Message):
     __slots__ = ("name", "memory_bytes", "unified", "gflops", "failure")
@@ -143,7 +143,7 @@ class ServingGpu(_message.Message):
     unified: bool
     gflops: float
     failure: str
-    def __init__(self, name: _Optional[str] = ..., memory_bytes: _Optional[int] = ..., unified: bool = ..., gflops: _Optional[float] = ..., failure: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., memory_bytes: _Optional[int] = ..., unified: _Optional[bool] = ..., gflops: _Optional[float] = ..., failure: _Optional[str] = ...) -> None: ...
 
 class Descriptor(_message.Message):
     __slots__ = ("peer", "incarnation", "role", "addresses", "version_min", "version_max", "relay")
@@ -161,7 +161,7 @@ class Descriptor(_message.Message):
     version_min: int
     version_max: int
     relay: bool
-    def __init__(self, peer: _Optional[str] = ..., incarnation: _Optional[_Union[Incarnation, _Mapping]] = ..., role: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., version_min: _Optional[int] = ..., version_max: _Optional[int] = ..., relay: bool = ...) -> None: ...
+    def __init__(self, peer: _Optional[str] = ..., incarnation: _Optional[_Union[Incarnation, _Mapping]] = ..., role: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., version_min: _Optional[int] = ..., version_max: _Optional[int] = ..., relay: _Optional[bool] = ...) -> None: ...
 
 class Signed(_message.Message):
     __slots__ = ("body", "key", "signature")
@@ -245,7 +245,7 @@ class InviteCreated(_message.Message):
     community: str
     addresses: _containers.RepeatedScalarFieldContainer[str]
     single_copy: bool
-    def __init__(self, invite: _Optional[str] = ..., join_key: _Optional[str] = ..., community: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., single_copy: bool = ...) -> None: ...
+    def __init__(self, invite: _Optional[str] = ..., join_key: _Optional[str] = ..., community: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class RevokeInvite(_message.Message):
     __slots__ = ("invite", "members")
@@ -253,7 +253,7 @@ class RevokeInvite(_message.Message):
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     invite: str
     members: bool
-    def __init__(self, invite: _Optional[str] = ..., members: bool = ...) -> None: ...
+    def __init__(self, invite: _Optional[str] = ..., members: _Optional[bool] = ...) -> None: ...
 
 class InviteRevoked(_message.Message):
     __slots__ = ("invite", "single_copy")
@@ -261,7 +261,7 @@ class InviteRevoked(_message.Message):
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     invite: str
     single_copy: bool
-    def __init__(self, invite: _Optional[str] = ..., single_copy: bool = ...) -> None: ...
+    def __init__(self, invite: _Optional[str] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class ListInvites(_message.Message):
     __slots__ = ("invite",)
@@ -285,7 +285,7 @@ class InviteInfo(_message.Message):
     revoked: bool
     machines: _containers.RepeatedScalarFieldContainer[str]
     standby: str
-    def __init__(self, invite: _Optional[str] = ..., until_unix_s: _Optional[int] = ..., uses: _Optional[int] = ..., joined: _Optional[int] = ..., revoked: bool = ..., machines: _Optional[_Iterable[str]] = ..., standby: _Optional[str] = ...) -> None: ...
+    def __init__(self, invite: _Optional[str] = ..., until_unix_s: _Optional[int] = ..., uses: _Optional[int] = ..., joined: _Optional[int] = ..., revoked: _Optional[bool] = ..., machines: _Optional[_Iterable[str]] = ..., standby: _Optional[str] = ...) -> None: ...
 
 class InviteList(_message.Message):
     __slots__ = ("unix_s", "invites")
@@ -301,7 +301,7 @@ class BlockPeer(_message.Message):
     UNDO_FIELD_NUMBER: _ClassVar[int]
     peer: str
     undo: bool
-    def __init__(self, peer: _Optional[str] = ..., undo: bool = ...) -> None: ...
+    def __init__(self, peer: _Optional[str] = ..., undo: _Optional[bool] = ...) -> None: ...
 
 class PeerBlocked(_message.Message):
     __slots__ = ("peer", "undo", "single_copy")
@@ -311,7 +311,7 @@ class PeerBlocked(_message.Message):
     peer: str
     undo: bool
     single_copy: bool
-    def __init__(self, peer: _Optional[str] = ..., undo: bool = ..., single_copy: bool = ...) -> None: ...
+    def __init__(self, peer: _Optional[str] = ..., undo: _Optional[bool] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class MachineStanding(_message.Message):
     __slots__ = ("subject", "reader")
@@ -355,7 +355,7 @@ class CommunityNews(_message.Message):
     trusted_until_unix_s: int
     person: str
     rights: ReadRights
-    def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., blocked: _Optional[_Iterable[str]] = ..., revoked: _Optional[_Iterable[str]] = ..., operator: _Optional[str] = ..., operator_known: bool = ..., trusted_until_unix_s: _Optional[int] = ..., person: _Optional[str] = ..., rights: _Optional[_Union[ReadRights, _Mapping]] = ...) -> None: ...
+    def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., blocked: _Optional[_Iterable[str]] = ..., revoked: _Optional[_Iterable[str]] = ..., operator: _Optional[str] = ..., operator_known: _Optional[bool] = ..., trusted_until_unix_s: _Optional[int] = ..., person: _Optional[str] = ..., rights: _Optional[_Union[ReadRights, _Mapping]] = ...) -> None: ...
 
 class PublishCharter(_message.Message):
     __slots__ = ("charters",)
@@ -381,7 +381,7 @@ class CharterPublished(_message.Message):
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     version: int
     single_copy: bool
-    def __init__(self, version: _Optional[int] = ..., single_copy: bool = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class Certify(_message.Message):
     __slots__ = ("certificate",)
@@ -393,7 +393,7 @@ class Certified(_message.Message):
     __slots__ = ("single_copy",)
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     single_copy: bool
-    def __init__(self, single_copy: bool = ...) -> None: ...
+    def __init__(self, single_copy: _Optional[bool] = ...) -> None: ...
 
 class ListCertificates(_message.Message):
     __slots__ = ()
@@ -411,7 +411,7 @@ class CertificateInfo(_message.Message):
     serial: int
     until_unix_s: int
     valid: bool
-    def __init__(self, operator: _Optional[str] = ..., subject: _Optional[str] = ..., serial: _Optional[int] = ..., until_unix_s: _Optional[int] = ..., valid: bool = ...) -> None: ...
+    def __init__(self, operator: _Optional[str] = ..., subject: _Optional[str] = ..., serial: _Optional[int] = ..., until_unix_s: _Optional[int] = ..., valid: _Optional[bool] = ...) -> None: ...
 
 class CertificateList(_message.Message):
     __slots__ = ("unix_s", "certificates")
@@ -439,7 +439,7 @@ class Registered(_message.Message):
     descriptor: Descriptor
     heartbeat_interval_s: float
     passes_weights: bool
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., heartbeat_interval_s: _Optional[float] = ..., passes_weights: bool = ...) -> None: ...
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., heartbeat_interval_s: _Optional[float] = ..., passes_weights: _Optional[bool] = ...) -> None: ...
 
 class Orchestrators(_message.Message):
     __slots__ = ("addresses", "continuation", "standbys")
@@ -517,7 +517,7 @@ class ServingState(_message.Message):
     mean_prompt_tokens: int
     mean_completion_tokens: int
     gpu: GpuState
-    def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ..., spare_bytes: _Optional[int] = ..., base: _Optional[str] = ..., preemptible: bool = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., mean_prompt_tokens: _Optional[int] = ..., mean_completion_tokens: _Optional[int] = ..., gpu: _Optional[_Union[GpuState, _Mapping]] = ...) -> None: ...
+    def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ..., spare_bytes: _Optional[int] = ..., base: _Optional[str] = ..., preemptible: _Optional[bool] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., mean_prompt_tokens: _Optional[int] = ..., mean_completion_tokens: _Optional[int] = ..., gpu: _Optional[_Union[GpuState, _Mapping]] = ...) -> None: ...
 
 class GpuState(_message.Message):
     __slots__ = ("status", "serving_class", "tokens_per_s", "prefill_per_s", "speedup", "exclusive", "faulty", "preparing")
@@ -537,7 +537,7 @@ class GpuState(_message.Message):
     exclusive: bool
     faulty: bool
     preparing: bool
-    def __init__(self, status: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., prefill_per_s: _Optional[float] = ..., speedup: _Optional[float] = ..., exclusive: bool = ..., faulty: bool = ..., preparing: bool = ...) -> None: ...
+    def __init__(self, status: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., prefill_per_s: _Optional[float] = ..., speedup: _Optional[float] = ..., exclusive: _Optional[bool] = ..., faulty: _Optional[bool] = ..., preparing: _Optional[bool] = ...) -> None: ...
 
 class PackedWeights(_message.Message):
     __slots__ = ("user", "network", "size_bytes", "digest")
@@ -575,7 +575,7 @@ class LineSpeed(_message.Message):
     round_trip_s: float
     bytes_per_s: float
     saturated: bool
-    def __init__(self, peer: _Optional[str] = ..., round_trip_s: _Optional[float] = ..., bytes_per_s: _Optional[float] = ..., saturated: bool = ...) -> None: ...
+    def __init__(self, peer: _Optional[str] = ..., round_trip_s: _Optional[float] = ..., bytes_per_s: _Optional[float] = ..., saturated: _Optional[bool] = ...) -> None: ...
 
 class WorkerRestart(_message.Message):
     __slots__ = ("number", "session", "reason")
@@ -651,7 +651,7 @@ class Heartbeat(_message.Message):
     budget: _containers.RepeatedCompositeFieldContainer[MemoryGrant]
     disk: DiskSpace
     exiting: bool
-    def __init__(self, sequence: _Optional[int] = ..., memory_free_bytes: _Optional[int] = ..., progress: _Optional[_Iterable[_Union[Progress, _Mapping]]] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[str]] = ..., reasons: _Optional[_Iterable[str]] = ..., stopped: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., lines: _Optional[_Iterable[_Union[LineSpeed, _Mapping]]] = ..., paused: bool = ..., continuation: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., restart: _Optional[_Iterable[_Union[WorkerRestart, _Mapping]]] = ..., inventory: _Optional[_Iterable[_Union[Inventory, _Mapping]]] = ..., home_problem: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., budget: _Optional[_Iterable[_Union[MemoryGrant, _Mapping]]] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., exiting: bool = ...) -> None: ...
+    def __init__(self, sequence: _Optional[int] = ..., memory_free_bytes: _Optional[int] = ..., progress: _Optional[_Iterable[_Union[Progress, _Mapping]]] = ..., leaving: _Optional[bool] = ..., unreachable: _Optional[_Iterable[str]] = ..., reasons: _Optional[_Iterable[str]] = ..., stopped: _Optional[bool] = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., lines: _Optional[_Iterable[_Union[LineSpeed, _Mapping]]] = ..., paused: _Optional[bool] = ..., continuation: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., restart: _Optional[_Iterable[_Union[WorkerRestart, _Mapping]]] = ..., inventory: _Optional[_Iterable[_Union[Inventory, _Mapping]]] = ..., home_problem: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., budget: _Optional[_Iterable[_Union[MemoryGrant, _Mapping]]] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., exiting: _Optional[bool] = ...) -> None: ...
 
 class NewAddresses(_message.Message):
     __slots__ = ("peer", "addresses")
@@ -781,7 +781,7 @@ class Tickets(_message.Message):
     model_name: str
     numeric_class: str
     preemptible: bool
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., network: _Optional[str] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., neighbours: _Optional[_Iterable[_Union[Neighbour, _Mapping]]] = ..., window: _Optional[int] = ..., base_step: _Optional[int] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., serving: bool = ..., trained: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OutputRef, _Mapping]]] = ..., rows: _Optional[int] = ..., time_to_live_s: _Optional[float] = ..., retry: _Optional[int] = ..., top_k: _Optional[int] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., receipts: bool = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., held_back: bool = ..., compared: bool = ..., batched: bool = ..., contributed: bool = ..., shelf_token: _Optional[str] = ..., model_name: _Optional[str] = ..., numeric_class: _Optional[str] = ..., preemptible: bool = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., network: _Optional[str] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., neighbours: _Optional[_Iterable[_Union[Neighbour, _Mapping]]] = ..., window: _Optional[int] = ..., base_step: _Optional[int] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., serving: _Optional[bool] = ..., trained: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OutputRef, _Mapping]]] = ..., rows: _Optional[int] = ..., time_to_live_s: _Optional[float] = ..., retry: _Optional[int] = ..., top_k: _Optional[int] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., receipts: _Optional[bool] = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., held_back: _Optional[bool] = ..., compared: _Optional[bool] = ..., batched: _Optional[bool] = ..., contributed: _Optional[bool] = ..., shelf_token: _Optional[str] = ..., model_name: _Optional[str] = ..., numeric_class: _Optional[str] = ..., preemptible: _Optional[bool] = ...) -> None: ...
 
 class OutputRef(_message.Message):
     __slots__ = ("vnode", "slot", "last_position")
@@ -791,7 +791,7 @@ class OutputRef(_message.Message):
     vnode: str
     slot: int
     last_position: bool
-    def __init__(self, vnode: _Optional[str] = ..., slot: _Optional[int] = ..., last_position: bool = ...) -> None: ...
+    def __init__(self, vnode: _Optional[str] = ..., slot: _Optional[int] = ..., last_position: _Optional[bool] = ...) -> None: ...
 
 class Withdraw(_message.Message):
     __slots__ = ("session", "epoch", "before", "forget_snapshots", "authority")
@@ -805,7 +805,7 @@ class Withdraw(_message.Message):
     before: int
     forget_snapshots: bool
     authority: _containers.RepeatedCompositeFieldContainer[Signed]
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., before: _Optional[int] = ..., forget_snapshots: bool = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., before: _Optional[int] = ..., forget_snapshots: _Optional[bool] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ...) -> None: ...
 
 class ModelPart(_message.Message):
     __slots__ = ("host", "vnodes")
@@ -857,7 +857,7 @@ class ServeModel(_message.Message):
     audits: str
     current: bool
     gpu: bool
-    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., definition: _Optional[bytes] = ..., rewrites: _Optional[_Iterable[str]] = ..., session: _Optional[str] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., precision: _Optional[str] = ..., time_to_live_s: _Optional[float] = ..., vocabulary: _Optional[int] = ..., name: _Optional[str] = ..., parts: _Optional[_Iterable[_Union[ModelPart, _Mapping]]] = ..., positions: _Optional[int] = ..., context: _Optional[int] = ..., threads: _Optional[int] = ..., tokenizer: _Optional[str] = ..., preemptible: bool = ..., pipeline: _Optional[bytes] = ..., audits: _Optional[str] = ..., current: bool = ..., gpu: bool = ...) -> None: ...
+    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., definition: _Optional[bytes] = ..., rewrites: _Optional[_Iterable[str]] = ..., session: _Optional[str] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., precision: _Optional[str] = ..., time_to_live_s: _Optional[float] = ..., vocabulary: _Optional[int] = ..., name: _Optional[str] = ..., parts: _Optional[_Iterable[_Union[ModelPart, _Mapping]]] = ..., positions: _Optional[int] = ..., context: _Optional[int] = ..., threads: _Optional[int] = ..., tokenizer: _Optional[str] = ..., preemptible: _Optional[bool] = ..., pipeline: _Optional[bytes] = ..., audits: _Optional[str] = ..., current: _Optional[bool] = ..., gpu: _Optional[bool] = ...) -> None: ...
 
 class EndServing(_message.Message):
     __slots__ = ("serving",)
@@ -887,7 +887,7 @@ class OpenMicrobatch(_message.Message):
     inline: _containers.RepeatedCompositeFieldContainer[InlineTensor]
     done_step: int
     accepted_silently: bool
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., instance: _Optional[int] = ..., step: _Optional[int] = ..., microbatch: _Optional[int] = ..., rows: _Optional[_Iterable[_Union[RowsRef, _Mapping]]] = ..., valid_targets: _Optional[_Iterable[_Union[CostTargets, _Mapping]]] = ..., inline: _Optional[_Iterable[_Union[InlineTensor, _Mapping]]] = ..., done_step: _Optional[int] = ..., accepted_silently: bool = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., instance: _Optional[int] = ..., step: _Optional[int] = ..., microbatch: _Optional[int] = ..., rows: _Optional[_Iterable[_Union[RowsRef, _Mapping]]] = ..., valid_targets: _Optional[_Iterable[_Union[CostTargets, _Mapping]]] = ..., inline: _Optional[_Iterable[_Union[InlineTensor, _Mapping]]] = ..., done_step: _Optional[int] = ..., accepted_silently: _Optional[bool] = ...) -> None: ...
 
 class CostTargets(_message.Message):
     __slots__ = ("vnode", "count")
@@ -953,7 +953,7 @@ class Drain(_message.Message):
     __slots__ = ("on",)
     ON_FIELD_NUMBER: _ClassVar[int]
     on: bool
-    def __init__(self, on: bool = ...) -> None: ...
+    def __init__(self, on: _Optional[bool] = ...) -> None: ...
 
 class MoveRefused(_message.Message):
     __slots__ = ("session", "reason")
@@ -1023,7 +1023,7 @@ class Adopt(_message.Message):
     authority: _containers.RepeatedCompositeFieldContainer[Signed]
     batched: bool
     shelf_token: str
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., acquire: _Optional[bytes] = ..., token: _Optional[str] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., batched: bool = ..., shelf_token: _Optional[str] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., acquire: _Optional[bytes] = ..., token: _Optional[str] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., batched: _Optional[bool] = ..., shelf_token: _Optional[str] = ...) -> None: ...
 
 class TicketAnswer(_message.Message):
     __slots__ = ("session", "epoch", "instance", "accepted", "reason", "missing_bytes")
@@ -1039,7 +1039,7 @@ class TicketAnswer(_message.Message):
     accepted: bool
     reason: str
     missing_bytes: int
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., instance: _Optional[int] = ..., accepted: bool = ..., reason: _Optional[str] = ..., missing_bytes: _Optional[int] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., instance: _Optional[int] = ..., accepted: _Optional[bool] = ..., reason: _Optional[str] = ..., missing_bytes: _Optional[int] = ...) -> None: ...
 
 class Withdrawn(_message.Message):
     __slots__ = ("session", "epoch", "before")
@@ -1065,7 +1065,7 @@ class TaskAnswer(_message.Message):
     microbatch: int
     accepted: bool
     reason: str
-    def __init__(self, session: _Optional[str] = ..., instance: _Optional[int] = ..., step: _Optional[int] = ..., microbatch: _Optional[int] = ..., accepted: bool = ..., reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., instance: _Optional[int] = ..., step: _Optional[int] = ..., microbatch: _Optional[int] = ..., accepted: _Optional[bool] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class StaleEpoch(_message.Message):
     __slots__ = ("session", "current", "owner")
@@ -1131,7 +1131,7 @@ class StepSummary(_message.Message):
     vnode: str
     grad_sq: float
     finite: bool
-    def __init__(self, vnode: _Optional[str] = ..., grad_sq: _Optional[float] = ..., finite: bool = ...) -> None: ...
+    def __init__(self, vnode: _Optional[str] = ..., grad_sq: _Optional[float] = ..., finite: _Optional[bool] = ...) -> None: ...
 
 class StepSummaries(_message.Message):
     __slots__ = ("session", "instance", "step", "summaries")
@@ -1191,7 +1191,7 @@ class SnapshotAnswer(_message.Message):
     step: int
     accepted: bool
     reason: str
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., step: _Optional[int] = ..., accepted: bool = ..., reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., step: _Optional[int] = ..., accepted: _Optional[bool] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class Stored(_message.Message):
     __slots__ = ("session", "instance", "step", "vnode", "sha256", "size_bytes", "statement")
@@ -1551,7 +1551,7 @@ class Controlled(_message.Message):
     session: str
     state: str
     single_copy: bool
-    def __init__(self, session: _Optional[str] = ..., state: _Optional[str] = ..., single_copy: bool = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., state: _Optional[str] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class FollowSession(_message.Message):
     __slots__ = ("session", "after_step", "evaluations", "reader")
@@ -1563,7 +1563,7 @@ class FollowSession(_message.Message):
     after_step: int
     evaluations: bool
     reader: Reader
-    def __init__(self, session: _Optional[str] = ..., after_step: _Optional[int] = ..., evaluations: bool = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., after_step: _Optional[int] = ..., evaluations: _Optional[bool] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class FollowEvents(_message.Message):
     __slots__ = ("after", "follow", "reader")
@@ -1573,7 +1573,7 @@ class FollowEvents(_message.Message):
     after: int
     follow: bool
     reader: Reader
-    def __init__(self, after: _Optional[int] = ..., follow: bool = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
+    def __init__(self, after: _Optional[int] = ..., follow: _Optional[bool] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class EventRecord(_message.Message):
     __slots__ = ("sequence", "unix_s", "kind", "session", "data")
@@ -1667,7 +1667,7 @@ class NodeInfo(_message.Message):
     sent_bytes_per_s: float
     route_problem: str
     person: str
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ..., colour: _Optional[str] = ..., silent_s: _Optional[float] = ..., memory_free_bytes: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., tasks_done: _Optional[int] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[_Union[CannotReach, _Mapping]]] = ..., quarantine: _Optional[str] = ..., quarantine_s: _Optional[float] = ..., operator: _Optional[str] = ..., untrusted: bool = ..., excluded: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., contributions: _Optional[_Iterable[_Union[ContributorState, _Mapping]]] = ..., paused: bool = ..., upload_bytes_per_s: _Optional[float] = ..., upload_source: _Optional[str] = ..., computed_flops: _Optional[float] = ..., idle: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., distrust: _Optional[str] = ..., distrust_s: _Optional[float] = ..., kept_bytes: _Optional[int] = ..., responses_reported: _Optional[int] = ..., responses_checked: _Optional[int] = ..., responses_wrong: _Optional[int] = ..., budget: _Optional[_Iterable[_Union[MemoryGrant, _Mapping]]] = ..., next_turn: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., home_problem: _Optional[str] = ..., trusted_until_unix_s: _Optional[int] = ..., sent_bytes_per_s: _Optional[float] = ..., route_problem: _Optional[str] = ..., person: _Optional[str] = ...) -> None: ...
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ..., colour: _Optional[str] = ..., silent_s: _Optional[float] = ..., memory_free_bytes: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., tasks_done: _Optional[int] = ..., leaving: _Optional[bool] = ..., unreachable: _Optional[_Iterable[_Union[CannotReach, _Mapping]]] = ..., quarantine: _Optional[str] = ..., quarantine_s: _Optional[float] = ..., operator: _Optional[str] = ..., untrusted: _Optional[bool] = ..., excluded: _Optional[bool] = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., contributions: _Optional[_Iterable[_Union[ContributorState, _Mapping]]] = ..., paused: _Optional[bool] = ..., upload_bytes_per_s: _Optional[float] = ..., upload_source: _Optional[str] = ..., computed_flops: _Optional[float] = ..., idle: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., distrust: _Optional[str] = ..., distrust_s: _Optional[float] = ..., kept_bytes: _Optional[int] = ..., responses_reported: _Optional[int] = ..., responses_checked: _Optional[int] = ..., responses_wrong: _Optional[int] = ..., budget: _Optional[_Iterable[_Union[MemoryGrant, _Mapping]]] = ..., next_turn: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., home_problem: _Optional[str] = ..., trusted_until_unix_s: _Optional[int] = ..., sent_bytes_per_s: _Optional[float] = ..., route_problem: _Optional[str] = ..., person: _Optional[str] = ...) -> None: ...
 
 class RecallStates(_message.Message):
     __slots__ = ("session", "objects", "token")
@@ -1691,7 +1691,7 @@ class CollectGarbage(_message.Message):
     DELETE_FIELD_NUMBER: _ClassVar[int]
     session: str
     delete: bool
-    def __init__(self, session: _Optional[str] = ..., delete: bool = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., delete: _Optional[bool] = ...) -> None: ...
 
 class Garbage(_message.Message):
     __slots__ = ("session", "keys")
@@ -1721,7 +1721,7 @@ class DatasetAudience(_message.Message):
     dataset: str
     audience: str
     withdrawn: bool
-    def __init__(self, dataset: _Optional[str] = ..., audience: _Optional[str] = ..., withdrawn: bool = ...) -> None: ...
+    def __init__(self, dataset: _Optional[str] = ..., audience: _Optional[str] = ..., withdrawn: _Optional[bool] = ...) -> None: ...
 
 class Audiences(_message.Message):
     __slots__ = ("datasets",)
@@ -1757,7 +1757,7 @@ class DrainNode(_message.Message):
     ON_FIELD_NUMBER: _ClassVar[int]
     peer: str
     on: bool
-    def __init__(self, peer: _Optional[str] = ..., on: bool = ...) -> None: ...
+    def __init__(self, peer: _Optional[str] = ..., on: _Optional[bool] = ...) -> None: ...
 
 class Draining(_message.Message):
     __slots__ = ("peer", "on")
@@ -1765,7 +1765,7 @@ class Draining(_message.Message):
     ON_FIELD_NUMBER: _ClassVar[int]
     peer: str
     on: bool
-    def __init__(self, peer: _Optional[str] = ..., on: bool = ...) -> None: ...
+    def __init__(self, peer: _Optional[str] = ..., on: _Optional[bool] = ...) -> None: ...
 
 class NodeList(_message.Message):
     __slots__ = ("nodes",)
@@ -1783,7 +1783,7 @@ class GetStatus(_message.Message):
     peer: str
     people: bool
     of_store: bool
-    def __init__(self, mirrored: _Optional[str] = ..., peer: _Optional[str] = ..., people: bool = ..., of_store: bool = ...) -> None: ...
+    def __init__(self, mirrored: _Optional[str] = ..., peer: _Optional[str] = ..., people: _Optional[bool] = ..., of_store: _Optional[bool] = ...) -> None: ...
 
 class MirrorState(_message.Message):
     __slots__ = ("url", "behind_s", "problem", "copied_bytes")
@@ -1821,7 +1821,7 @@ class PlanCleanup(_message.Message):
     __slots__ = ("unreleased",)
     UNRELEASED_FIELD_NUMBER: _ClassVar[int]
     unreleased: bool
-    def __init__(self, unreleased: bool = ...) -> None: ...
+    def __init__(self, unreleased: _Optional[bool] = ...) -> None: ...
 
 class CleanUp(_message.Message):
     __slots__ = ("items",)
@@ -1897,7 +1897,7 @@ class Status(_message.Message):
     too_old: _containers.RepeatedCompositeFieldContainer[TooOld]
     store_full: bool
     keeps_governor_key: bool
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ..., replica_warnings: _Optional[_Iterable[str]] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., unconfirmed_people: _Optional[int] = ..., expiry_warnings: _Optional[_Iterable[str]] = ..., training_warnings: _Optional[_Iterable[str]] = ..., single_copy: _Optional[_Union[SingleCopy, _Mapping]] = ..., set_aside: _Optional[int] = ..., version: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., charter_expires_unix_s: _Optional[int] = ..., lacks_organizer: bool = ..., too_old: _Optional[_Iterable[_Union[TooOld, _Mapping]]] = ..., store_full: bool = ..., keeps_governor_key: bool = ...) -> None: ...
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: _Optional[bool] = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ..., replica_warnings: _Optional[_Iterable[str]] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., unconfirmed_people: _Optional[int] = ..., expiry_warnings: _Optional[_Iterable[str]] = ..., training_warnings: _Optional[_Iterable[str]] = ..., single_copy: _Optional[_Union[SingleCopy, _Mapping]] = ..., set_aside: _Optional[int] = ..., version: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., charter_expires_unix_s: _Optional[int] = ..., lacks_organizer: _Optional[bool] = ..., too_old: _Optional[_Iterable[_Union[TooOld, _Mapping]]] = ..., store_full: _Optional[bool] = ..., keeps_governor_key: _Optional[bool] = ...) -> None: ...
 
 class TooOld(_message.Message):
     __slots__ = ("role", "name", "reason")
@@ -2053,7 +2053,7 @@ class ReleaseEntry(_message.Message):
     used_by: _containers.RepeatedScalarFieldContainer[str]
     model_name: str
     unchecked: _containers.RepeatedCompositeFieldContainer[UncheckedSteps]
-    def __init__(self, description: _Optional[bytes] = ..., added_unix_s: _Optional[float] = ..., promoted: bool = ..., current: bool = ..., used_by: _Optional[_Iterable[str]] = ..., model_name: _Optional[str] = ..., unchecked: _Optional[_Iterable[_Union[UncheckedSteps, _Mapping]]] = ...) -> None: ...
+    def __init__(self, description: _Optional[bytes] = ..., added_unix_s: _Optional[float] = ..., promoted: _Optional[bool] = ..., current: _Optional[bool] = ..., used_by: _Optional[_Iterable[str]] = ..., model_name: _Optional[str] = ..., unchecked: _Optional[_Iterable[_Union[UncheckedSteps, _Mapping]]] = ...) -> None: ...
 
 class ReleaseList(_message.Message):
     __slots__ = ("releases", "single_copy")
@@ -2061,7 +2061,7 @@ class ReleaseList(_message.Message):
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     releases: _containers.RepeatedCompositeFieldContainer[ReleaseEntry]
     single_copy: bool
-    def __init__(self, releases: _Optional[_Iterable[_Union[ReleaseEntry, _Mapping]]] = ..., single_copy: bool = ...) -> None: ...
+    def __init__(self, releases: _Optional[_Iterable[_Union[ReleaseEntry, _Mapping]]] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class PrepareRelease(_message.Message):
     __slots__ = ("name", "network")
@@ -2103,7 +2103,7 @@ class ReleaseProgress(_message.Message):
     size_bytes: int
     releases: _containers.RepeatedCompositeFieldContainer[ReleaseEntry]
     single_copy: bool
-    def __init__(self, done_bytes: _Optional[int] = ..., size_bytes: _Optional[int] = ..., releases: _Optional[_Iterable[_Union[ReleaseEntry, _Mapping]]] = ..., single_copy: bool = ...) -> None: ...
+    def __init__(self, done_bytes: _Optional[int] = ..., size_bytes: _Optional[int] = ..., releases: _Optional[_Iterable[_Union[ReleaseEntry, _Mapping]]] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class RollBackModel(_message.Message):
     __slots__ = ("model", "release", "force", "across_models")
@@ -2115,7 +2115,7 @@ class RollBackModel(_message.Message):
     release: str
     force: bool
     across_models: bool
-    def __init__(self, model: _Optional[str] = ..., release: _Optional[str] = ..., force: bool = ..., across_models: bool = ...) -> None: ...
+    def __init__(self, model: _Optional[str] = ..., release: _Optional[str] = ..., force: _Optional[bool] = ..., across_models: _Optional[bool] = ...) -> None: ...
 
 class DeleteRelease(_message.Message):
     __slots__ = ("release",)
@@ -2129,7 +2129,7 @@ class ReleaseDeleted(_message.Message):
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     release: str
     single_copy: bool
-    def __init__(self, release: _Optional[str] = ..., single_copy: bool = ...) -> None: ...
+    def __init__(self, release: _Optional[str] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class Generate(_message.Message):
     __slots__ = ("target", "prompt", "max_tokens", "temperature", "top_p", "seed", "reader")
@@ -2163,7 +2163,7 @@ class Forward(_message.Message):
     step: int
     last: bool
     reader: Reader
-    def __init__(self, target: _Optional[str] = ..., inputs: _Optional[_Iterable[_Union[InlineTensor, _Mapping]]] = ..., rows: _Optional[int] = ..., step: _Optional[int] = ..., last: bool = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
+    def __init__(self, target: _Optional[str] = ..., inputs: _Optional[_Iterable[_Union[InlineTensor, _Mapping]]] = ..., rows: _Optional[int] = ..., step: _Optional[int] = ..., last: _Optional[bool] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class Forwarded(_message.Message):
     __slots__ = ("session", "step", "output", "shape", "dtype", "data")
@@ -2247,7 +2247,7 @@ class Ask(_message.Message):
     signed: bool
     gpu: bool
     peer: str
-    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., sampling: _Optional[_Union[Sampling, _Mapping]] = ..., given: _Optional[int] = ..., stop: _Optional[_Iterable[int]] = ..., logprobs: _Optional[int] = ..., prompt_logprobs: bool = ..., min_tokens: _Optional[int] = ..., cache_salt: _Optional[str] = ..., constraint: _Optional[_Union[Constraint, _Mapping]] = ..., no_drafts: bool = ..., signed: bool = ..., gpu: bool = ..., peer: _Optional[str] = ...) -> None: ...
+    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., sampling: _Optional[_Union[Sampling, _Mapping]] = ..., given: _Optional[int] = ..., stop: _Optional[_Iterable[int]] = ..., logprobs: _Optional[int] = ..., prompt_logprobs: _Optional[bool] = ..., min_tokens: _Optional[int] = ..., cache_salt: _Optional[str] = ..., constraint: _Optional[_Union[Constraint, _Mapping]] = ..., no_drafts: _Optional[bool] = ..., signed: _Optional[bool] = ..., gpu: _Optional[bool] = ..., peer: _Optional[str] = ...) -> None: ...
 
 class Constraint(_message.Message):
     __slots__ = ("grammar", "logit_bias", "tokenizer", "feature")
@@ -2349,7 +2349,7 @@ class ReportAnswer(_message.Message):
     privacy: Privacy
     continues: bool
     reader: Reader
-    def __init__(self, receipt: _Optional[_Union[Signed, _Mapping]] = ..., wait: bool = ..., required: bool = ..., ballot: _Optional[str] = ..., reporter: _Optional[str] = ..., interim: bool = ..., cache_salt: _Optional[str] = ..., privacy: _Optional[_Union[Privacy, _Mapping]] = ..., continues: bool = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
+    def __init__(self, receipt: _Optional[_Union[Signed, _Mapping]] = ..., wait: _Optional[bool] = ..., required: _Optional[bool] = ..., ballot: _Optional[str] = ..., reporter: _Optional[str] = ..., interim: _Optional[bool] = ..., cache_salt: _Optional[str] = ..., privacy: _Optional[_Union[Privacy, _Mapping]] = ..., continues: _Optional[bool] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class AnswerReported(_message.Message):
     __slots__ = ("result", "reason")
@@ -2367,7 +2367,7 @@ class AuditAnswer(_message.Message):
     receipt: bytes
     urgent: bool
     cache_salt: str
-    def __init__(self, receipt: _Optional[bytes] = ..., urgent: bool = ..., cache_salt: _Optional[str] = ...) -> None: ...
+    def __init__(self, receipt: _Optional[bytes] = ..., urgent: _Optional[bool] = ..., cache_salt: _Optional[str] = ...) -> None: ...
 
 class AnswerAudited(_message.Message):
     __slots__ = ("answer", "receipt", "reason")
@@ -2403,7 +2403,7 @@ class FollowReplicas(_message.Message):
     load: int
     privacies: _containers.RepeatedCompositeFieldContainer[Privacy]
     reader: Reader
-    def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., preemptible: bool = ..., validates: bool = ..., unreachable: _Optional[_Iterable[str]] = ..., reporter: _Optional[str] = ..., load: _Optional[int] = ..., privacies: _Optional[_Iterable[_Union[Privacy, _Mapping]]] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
+    def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., preemptible: _Optional[bool] = ..., validates: _Optional[bool] = ..., unreachable: _Optional[_Iterable[str]] = ..., reporter: _Optional[str] = ..., load: _Optional[int] = ..., privacies: _Optional[_Iterable[_Union[Privacy, _Mapping]]] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class Privacy(_message.Message):
     __slots__ = ("audience", "person")
@@ -2465,7 +2465,7 @@ class Replica(_message.Message):
     unaudited: str
     gpu: GpuState
     readers: _containers.RepeatedCompositeFieldContainer[Reader]
-    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., later_stages: _Optional[_Iterable[str]] = ..., pipeline: _Optional[bytes] = ..., unaudited: _Optional[str] = ..., gpu: _Optional[_Union[GpuState, _Mapping]] = ..., readers: _Optional[_Iterable[_Union[Reader, _Mapping]]] = ...) -> None: ...
+    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: _Optional[bool] = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., later_stages: _Optional[_Iterable[str]] = ..., pipeline: _Optional[bytes] = ..., unaudited: _Optional[str] = ..., gpu: _Optional[_Union[GpuState, _Mapping]] = ..., readers: _Optional[_Iterable[_Union[Reader, _Mapping]]] = ...) -> None: ...
 
 class Replicas(_message.Message):
     __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted", "unaudited", "validate", "queued", "too_large", "unserved", "person", "changed")
@@ -2507,7 +2507,7 @@ class Replicas(_message.Message):
     unserved: str
     person: str
     changed: _containers.RepeatedCompositeFieldContainer[ChangedStanding]
-    def __init__(self, target: _Optional[str] = ..., release: _Optional[str] = ..., session: _Optional[str] = ..., step: _Optional[int] = ..., network: _Optional[str] = ..., tokenizer: _Optional[str] = ..., context: _Optional[int] = ..., definition: _Optional[bytes] = ..., description: _Optional[bytes] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., reason: _Optional[str] = ..., distrusted: _Optional[_Iterable[str]] = ..., unaudited: _Optional[str] = ..., validate: bool = ..., queued: bool = ..., too_large: bool = ..., unserved: _Optional[str] = ..., person: _Optional[str] = ..., changed: _Optional[_Iterable[_Union[ChangedStanding, _Mapping]]] = ...) -> None: ...
+    def __init__(self, target: _Optional[str] = ..., release: _Optional[str] = ..., session: _Optional[str] = ..., step: _Optional[int] = ..., network: _Optional[str] = ..., tokenizer: _Optional[str] = ..., context: _Optional[int] = ..., definition: _Optional[bytes] = ..., description: _Optional[bytes] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., reason: _Optional[str] = ..., distrusted: _Optional[_Iterable[str]] = ..., unaudited: _Optional[str] = ..., validate: _Optional[bool] = ..., queued: _Optional[bool] = ..., too_large: _Optional[bool] = ..., unserved: _Optional[str] = ..., person: _Optional[str] = ..., changed: _Optional[_Iterable[_Union[ChangedStanding, _Mapping]]] = ...) -> None: ...
 
 class ValidateSession(_message.Message):
     __slots__ = ("session", "top_k")
@@ -2551,7 +2551,7 @@ class PeerRecords(_message.Message):
     records: _containers.RepeatedCompositeFieldContainer[AgedRecord]
     target: str
     pass_on: bool
-    def __init__(self, records: _Optional[_Iterable[_Union[AgedRecord, _Mapping]]] = ..., target: _Optional[str] = ..., pass_on: bool = ...) -> None: ...
+    def __init__(self, records: _Optional[_Iterable[_Union[AgedRecord, _Mapping]]] = ..., target: _Optional[str] = ..., pass_on: _Optional[bool] = ...) -> None: ...
 
 class PeerVersion(_message.Message):
     __slots__ = ("peer", "boot", "nonce", "sequence", "gone")
@@ -2565,7 +2565,7 @@ class PeerVersion(_message.Message):
     nonce: str
     sequence: int
     gone: bool
-    def __init__(self, peer: _Optional[str] = ..., boot: _Optional[int] = ..., nonce: _Optional[str] = ..., sequence: _Optional[int] = ..., gone: bool = ...) -> None: ...
+    def __init__(self, peer: _Optional[str] = ..., boot: _Optional[int] = ..., nonce: _Optional[str] = ..., sequence: _Optional[int] = ..., gone: _Optional[bool] = ...) -> None: ...
 
 class PeerVersions(_message.Message):
     __slots__ = ("versions", "view", "after", "until")
@@ -2663,7 +2663,7 @@ class Quarantined(_message.Message):
     reason: str
     seconds: float
     only_inference: bool
-    def __init__(self, reason: _Optional[str] = ..., seconds: _Optional[float] = ..., only_inference: bool = ...) -> None: ...
+    def __init__(self, reason: _Optional[str] = ..., seconds: _Optional[float] = ..., only_inference: _Optional[bool] = ...) -> None: ...
 
 class AuditTally(_message.Message):
     __slots__ = ("peer", "steps", "audited_steps", "intervals", "audited_intervals")
@@ -2699,7 +2699,7 @@ class ListCredit(_message.Message):
     __slots__ = ("entries",)
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     entries: bool
-    def __init__(self, entries: bool = ...) -> None: ...
+    def __init__(self, entries: _Optional[bool] = ...) -> None: ...
 
 class Credit(_message.Message):
     __slots__ = ("peer", "flops", "passed", "quarantines")
@@ -2859,7 +2859,7 @@ class Contribute(_message.Message):
     model_name: str
     frozen: _containers.RepeatedCompositeFieldContainer[StateRef]
     numeric_class: str
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., updates: bool = ..., token: _Optional[str] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., model_name: _Optional[str] = ..., frozen: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., numeric_class: _Optional[str] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., updates: _Optional[bool] = ..., token: _Optional[str] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., model_name: _Optional[str] = ..., frozen: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., numeric_class: _Optional[str] = ...) -> None: ...
 
 class Weights(_message.Message):
     __slots__ = ("step", "version", "before", "slices")
@@ -2905,7 +2905,7 @@ class Work(_message.Message):
     slices: int
     gpu: bool
     gpu_failure: str
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., number: _Optional[int] = ..., step: _Optional[int] = ..., version: _Optional[str] = ..., weights: _Optional[_Iterable[_Union[Weights, _Mapping]]] = ..., sum: _Optional[int] = ..., compute: _Optional[_Iterable[_Union[MicrobatchRange, _Mapping]]] = ..., repeat: _Optional[_Iterable[_Union[MicrobatchRange, _Mapping]]] = ..., deliver: _Optional[_Iterable[int]] = ..., valid_targets: _Optional[_Iterable[_Union[CostTargets, _Mapping]]] = ..., rows_token: _Optional[str] = ..., slices: _Optional[int] = ..., gpu: bool = ..., gpu_failure: _Optional[str] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., number: _Optional[int] = ..., step: _Optional[int] = ..., version: _Optional[str] = ..., weights: _Optional[_Iterable[_Union[Weights, _Mapping]]] = ..., sum: _Optional[int] = ..., compute: _Optional[_Iterable[_Union[MicrobatchRange, _Mapping]]] = ..., repeat: _Optional[_Iterable[_Union[MicrobatchRange, _Mapping]]] = ..., deliver: _Optional[_Iterable[int]] = ..., valid_targets: _Optional[_Iterable[_Union[CostTargets, _Mapping]]] = ..., rows_token: _Optional[str] = ..., slices: _Optional[int] = ..., gpu: _Optional[bool] = ..., gpu_failure: _Optional[str] = ...) -> None: ...
 
 class Computed(_message.Message):
     __slots__ = ("microbatch", "losses", "squares", "finite", "seconds", "gpu")
@@ -2921,7 +2921,7 @@ class Computed(_message.Message):
     finite: bool
     seconds: float
     gpu: bool
-    def __init__(self, microbatch: _Optional[int] = ..., losses: _Optional[_Iterable[float]] = ..., squares: _Optional[_Iterable[float]] = ..., finite: bool = ..., seconds: _Optional[float] = ..., gpu: bool = ...) -> None: ...
+    def __init__(self, microbatch: _Optional[int] = ..., losses: _Optional[_Iterable[float]] = ..., squares: _Optional[_Iterable[float]] = ..., finite: _Optional[bool] = ..., seconds: _Optional[float] = ..., gpu: _Optional[bool] = ...) -> None: ...
 
 class Sum(_message.Message):
     __slots__ = ("number", "microbatches", "slices", "receipt")
@@ -2991,7 +2991,7 @@ class Gather(_message.Message):
     complete: bool
     slices: int
     loss: float
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., instance: _Optional[int] = ..., step: _Optional[int] = ..., summands: _Optional[_Iterable[_Union[Summand, _Mapping]]] = ..., complete: bool = ..., slices: _Optional[int] = ..., loss: _Optional[float] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., instance: _Optional[int] = ..., step: _Optional[int] = ..., summands: _Optional[_Iterable[_Union[Summand, _Mapping]]] = ..., complete: _Optional[bool] = ..., slices: _Optional[int] = ..., loss: _Optional[float] = ...) -> None: ...
 
 class Published(_message.Message):
     __slots__ = ("session", "instance", "step", "version", "weights", "grad_scale", "not_finite", "metrics", "update_s", "loss", "earlier")
@@ -3029,7 +3029,7 @@ class ContributorState(_message.Message):
     state: str
     computes: bool
     second_updater: str
-    def __init__(self, session: _Optional[str] = ..., state: _Optional[str] = ..., computes: bool = ..., second_updater: _Optional[str] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., state: _Optional[str] = ..., computes: _Optional[bool] = ..., second_updater: _Optional[str] = ...) -> None: ...
 
 class Slice(_message.Message):
     __slots__ = ("sha256", "size_bytes")
@@ -3199,7 +3199,7 @@ class Document(_message.Message):
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     json: bytes
     single_copy: bool
-    def __init__(self, json: _Optional[bytes] = ..., single_copy: bool = ...) -> None: ...
+    def __init__(self, json: _Optional[bytes] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class ChangePerson(_message.Message):
     __slots__ = ("action", "name", "key_sha256", "invite", "person", "by")
@@ -3227,7 +3227,7 @@ class Reader(_message.Message):
     PERSON_FIELD_NUMBER: _ClassVar[int]
     trusted: bool
     person: str
-    def __init__(self, trusted: bool = ..., person: _Optional[str] = ...) -> None: ...
+    def __init__(self, trusted: _Optional[bool] = ..., person: _Optional[str] = ...) -> None: ...
 
 class ListPersonalKeys(_message.Message):
     __slots__ = ("reader", "position")
@@ -3253,7 +3253,7 @@ class DecideMachine(_message.Message):
     key: str
     machine: str
     own: bool
-    def __init__(self, key: _Optional[str] = ..., machine: _Optional[str] = ..., own: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., machine: _Optional[str] = ..., own: _Optional[bool] = ...) -> None: ...
 
 class ListOwnMachines(_message.Message):
     __slots__ = ("key",)
@@ -3287,7 +3287,7 @@ class MachineInfo(_message.Message):
     trusted: bool
     owner: str
     proposed_to: str
-    def __init__(self, machine: _Optional[str] = ..., name: _Optional[str] = ..., connected: bool = ..., trusted: bool = ..., owner: _Optional[str] = ..., proposed_to: _Optional[str] = ...) -> None: ...
+    def __init__(self, machine: _Optional[str] = ..., name: _Optional[str] = ..., connected: _Optional[bool] = ..., trusted: _Optional[bool] = ..., owner: _Optional[str] = ..., proposed_to: _Optional[str] = ...) -> None: ...
 
 class MachineList(_message.Message):
     __slots__ = ("machines", "single_copy")
@@ -3295,7 +3295,7 @@ class MachineList(_message.Message):
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     machines: _containers.RepeatedCompositeFieldContainer[MachineInfo]
     single_copy: bool
-    def __init__(self, machines: _Optional[_Iterable[_Union[MachineInfo, _Mapping]]] = ..., single_copy: bool = ...) -> None: ...
+    def __init__(self, machines: _Optional[_Iterable[_Union[MachineInfo, _Mapping]]] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class AnnounceGateway(_message.Message):
     __slots__ = ("url", "public", "server")
@@ -3305,7 +3305,7 @@ class AnnounceGateway(_message.Message):
     url: str
     public: bool
     server: str
-    def __init__(self, url: _Optional[str] = ..., public: bool = ..., server: _Optional[str] = ...) -> None: ...
+    def __init__(self, url: _Optional[str] = ..., public: _Optional[bool] = ..., server: _Optional[str] = ...) -> None: ...
 
 class PersonInfo(_message.Message):
     __slots__ = ("person", "name", "key_sha256", "added_unix_s", "named", "machines", "flops", "link", "unconfirmed", "organizer", "questions")
@@ -3331,7 +3331,7 @@ class PersonInfo(_message.Message):
     unconfirmed: bool
     organizer: bool
     questions: Privacy
-    def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: bool = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ..., link: _Optional[str] = ..., unconfirmed: bool = ..., organizer: bool = ..., questions: _Optional[_Union[Privacy, _Mapping]] = ...) -> None: ...
+    def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: _Optional[bool] = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ..., link: _Optional[str] = ..., unconfirmed: _Optional[bool] = ..., organizer: _Optional[bool] = ..., questions: _Optional[_Union[Privacy, _Mapping]] = ...) -> None: ...
 
 class PersonList(_message.Message):
     __slots__ = ("people", "url", "voting", "standby_urls", "preempts", "links", "server_urls", "single_copy", "position")
@@ -3353,7 +3353,7 @@ class PersonList(_message.Message):
     server_urls: _containers.RepeatedScalarFieldContainer[str]
     single_copy: bool
     position: int
-    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: bool = ..., standby_urls: _Optional[_Iterable[str]] = ..., preempts: bool = ..., links: _Optional[_Iterable[str]] = ..., server_urls: _Optional[_Iterable[str]] = ..., single_copy: bool = ..., position: _Optional[int] = ...) -> None: ...
+    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: _Optional[bool] = ..., standby_urls: _Optional[_Iterable[str]] = ..., preempts: _Optional[bool] = ..., links: _Optional[_Iterable[str]] = ..., server_urls: _Optional[_Iterable[str]] = ..., single_copy: _Optional[bool] = ..., position: _Optional[int] = ...) -> None: ...
 
 class CreateJoinLink(_message.Message):
     __slots__ = ("secret_sha256", "uses", "valid_s")
@@ -3379,7 +3379,7 @@ class RevokeJoinLink(_message.Message):
     people: bool
     unconfirmed: bool
     by: str
-    def __init__(self, link: _Optional[str] = ..., people: bool = ..., unconfirmed: bool = ..., by: _Optional[str] = ...) -> None: ...
+    def __init__(self, link: _Optional[str] = ..., people: _Optional[bool] = ..., unconfirmed: _Optional[bool] = ..., by: _Optional[str] = ...) -> None: ...
 
 class JoinLinkInfo(_message.Message):
     __slots__ = ("link", "uses", "joined", "until_unix_s", "revoked")
@@ -3393,7 +3393,7 @@ class JoinLinkInfo(_message.Message):
     joined: int
     until_unix_s: float
     revoked: bool
-    def __init__(self, link: _Optional[str] = ..., uses: _Optional[int] = ..., joined: _Optional[int] = ..., until_unix_s: _Optional[float] = ..., revoked: bool = ...) -> None: ...
+    def __init__(self, link: _Optional[str] = ..., uses: _Optional[int] = ..., joined: _Optional[int] = ..., until_unix_s: _Optional[float] = ..., revoked: _Optional[bool] = ...) -> None: ...
 
 class JoinLinkList(_message.Message):
     __slots__ = ("links", "url", "unix_s", "single_copy")
@@ -3405,7 +3405,7 @@ class JoinLinkList(_message.Message):
     url: str
     unix_s: float
     single_copy: bool
-    def __init__(self, links: _Optional[_Iterable[_Union[JoinLinkInfo, _Mapping]]] = ..., url: _Optional[str] = ..., unix_s: _Optional[float] = ..., single_copy: bool = ...) -> None: ...
+    def __init__(self, links: _Optional[_Iterable[_Union[JoinLinkInfo, _Mapping]]] = ..., url: _Optional[str] = ..., unix_s: _Optional[float] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class JoinByLink(_message.Message):
     __slots__ = ("secret", "key", "name", "check_only")
@@ -3417,7 +3417,7 @@ class JoinByLink(_message.Message):
     key: str
     name: str
     check_only: bool
-    def __init__(self, secret: _Optional[str] = ..., key: _Optional[str] = ..., name: _Optional[str] = ..., check_only: bool = ...) -> None: ...
+    def __init__(self, secret: _Optional[str] = ..., key: _Optional[str] = ..., name: _Optional[str] = ..., check_only: _Optional[bool] = ...) -> None: ...
 
 class GetProfile(_message.Message):
     __slots__ = ("key",)
@@ -3431,7 +3431,7 @@ class OpenQuestions(_message.Message):
     OPENED_FIELD_NUMBER: _ClassVar[int]
     key: str
     opened: bool
-    def __init__(self, key: _Optional[str] = ..., opened: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., opened: _Optional[bool] = ...) -> None: ...
 
 class SetConsent(_message.Message):
     __slots__ = ("key", "named")
@@ -3439,7 +3439,7 @@ class SetConsent(_message.Message):
     NAMED_FIELD_NUMBER: _ClassVar[int]
     key: str
     named: bool
-    def __init__(self, key: _Optional[str] = ..., named: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., named: _Optional[bool] = ...) -> None: ...
 
 class SubmitExamples(_message.Message):
     __slots__ = ("key", "examples")
@@ -3457,7 +3457,7 @@ class WithdrawExamples(_message.Message):
     key: str
     submissions: _containers.RepeatedScalarFieldContainer[str]
     everything: bool
-    def __init__(self, key: _Optional[str] = ..., submissions: _Optional[_Iterable[str]] = ..., everything: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., submissions: _Optional[_Iterable[str]] = ..., everything: _Optional[bool] = ...) -> None: ...
 
 class ListSubmissions(_message.Message):
     __slots__ = ("key", "before", "documents")
@@ -3467,7 +3467,7 @@ class ListSubmissions(_message.Message):
     key: str
     before: int
     documents: bool
-    def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ..., documents: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ..., documents: _Optional[bool] = ...) -> None: ...
 
 class ReviewSubmission(_message.Message):
     __slots__ = ("key", "submission", "approve", "after", "reason", "documents", "seen_at")
@@ -3485,7 +3485,7 @@ class ReviewSubmission(_message.Message):
     reason: str
     documents: bool
     seen_at: int
-    def __init__(self, key: _Optional[str] = ..., submission: _Optional[str] = ..., approve: bool = ..., after: _Optional[int] = ..., reason: _Optional[str] = ..., documents: bool = ..., seen_at: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., submission: _Optional[str] = ..., approve: _Optional[bool] = ..., after: _Optional[int] = ..., reason: _Optional[str] = ..., documents: _Optional[bool] = ..., seen_at: _Optional[int] = ...) -> None: ...
 
 class ListApproved(_message.Message):
     __slots__ = ("after", "position")
@@ -3573,7 +3573,7 @@ class GetTraining(_message.Message):
     MEASURE_FIELD_NUMBER: _ClassVar[int]
     overview: bool
     measure: bool
-    def __init__(self, overview: bool = ..., measure: bool = ...) -> None: ...
+    def __init__(self, overview: _Optional[bool] = ..., measure: _Optional[bool] = ...) -> None: ...
 
 class RequestTraining(_message.Message):
     __slots__ = ("id", "home_links")
@@ -3581,7 +3581,7 @@ class RequestTraining(_message.Message):
     HOME_LINKS_FIELD_NUMBER: _ClassVar[int]
     id: str
     home_links: bool
-    def __init__(self, id: _Optional[str] = ..., home_links: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., home_links: _Optional[bool] = ...) -> None: ...
 
 class CancelTraining(_message.Message):
     __slots__ = ("training",)
@@ -3609,7 +3609,7 @@ class GetTally(_message.Message):
     vote: int
     key: str
     ballots: bool
-    def __init__(self, vote: _Optional[int] = ..., key: _Optional[str] = ..., ballots: bool = ...) -> None: ...
+    def __init__(self, vote: _Optional[int] = ..., key: _Optional[str] = ..., ballots: _Optional[bool] = ...) -> None: ...
 
 class PrepareBallot(_message.Message):
     __slots__ = ("key", "question")
@@ -3659,7 +3659,7 @@ class GetProvenance(_message.Message):
     PROMOTED_ONLY_FIELD_NUMBER: _ClassVar[int]
     release: str
     promoted_only: bool
-    def __init__(self, release: _Optional[str] = ..., promoted_only: bool = ...) -> None: ...
+    def __init__(self, release: _Optional[str] = ..., promoted_only: _Optional[bool] = ...) -> None: ...
 
 class AddDocument(_message.Message):
     __slots__ = ("text", "by", "reader", "date", "replaces")
@@ -3723,7 +3723,7 @@ class DocumentInfo(_message.Message):
     reader: int
     keeps_addressing: bool
     added_as: str
-    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., name: _Optional[str] = ..., source_sha256: _Optional[str] = ..., passages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., uploaded: bool = ..., date: _Optional[str] = ..., reader: _Optional[int] = ..., keeps_addressing: bool = ..., added_as: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., name: _Optional[str] = ..., source_sha256: _Optional[str] = ..., passages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., uploaded: _Optional[bool] = ..., date: _Optional[str] = ..., reader: _Optional[int] = ..., keeps_addressing: _Optional[bool] = ..., added_as: _Optional[str] = ...) -> None: ...
 
 class DocumentList(_message.Message):
     __slots__ = ("revision", "documents", "more", "trusted_only", "encoder", "encoder_off", "community", "instructions", "has_versions")
@@ -3745,7 +3745,7 @@ class DocumentList(_message.Message):
     community: str
     instructions: str
     has_versions: bool
-    def __init__(self, revision: _Optional[str] = ..., documents: _Optional[_Iterable[_Union[DocumentInfo, _Mapping]]] = ..., more: bool = ..., trusted_only: bool = ..., encoder: _Optional[str] = ..., encoder_off: bool = ..., community: _Optional[str] = ..., instructions: _Optional[str] = ..., has_versions: bool = ...) -> None: ...
+    def __init__(self, revision: _Optional[str] = ..., documents: _Optional[_Iterable[_Union[DocumentInfo, _Mapping]]] = ..., more: _Optional[bool] = ..., trusted_only: _Optional[bool] = ..., encoder: _Optional[str] = ..., encoder_off: _Optional[bool] = ..., community: _Optional[str] = ..., instructions: _Optional[str] = ..., has_versions: _Optional[bool] = ...) -> None: ...
 
 class ReadDocuments(_message.Message):
     __slots__ = ("ids",)
@@ -3777,7 +3777,7 @@ class KeepAddressing(_message.Message):
     document: str
     keep: bool
     by: str
-    def __init__(self, document: _Optional[str] = ..., keep: bool = ..., by: _Optional[str] = ...) -> None: ...
+    def __init__(self, document: _Optional[str] = ..., keep: _Optional[bool] = ..., by: _Optional[str] = ...) -> None: ...
 
 class AddEncoderPiece(_message.Message):
     __slots__ = ("sha256", "data")
@@ -3865,7 +3865,7 @@ class CorrectionList(_message.Message):
     new: _containers.RepeatedCompositeFieldContainer[CorrectionInfo]
     ended: _containers.RepeatedScalarFieldContainer[str]
     more: bool
-    def __init__(self, new: _Optional[_Iterable[_Union[CorrectionInfo, _Mapping]]] = ..., ended: _Optional[_Iterable[str]] = ..., more: bool = ...) -> None: ...
+    def __init__(self, new: _Optional[_Iterable[_Union[CorrectionInfo, _Mapping]]] = ..., ended: _Optional[_Iterable[str]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class SearchSubmissions(_message.Message):
     __slots__ = ("status", "text", "before", "documents", "submission", "summary")
@@ -3881,7 +3881,7 @@ class SearchSubmissions(_message.Message):
     documents: bool
     submission: str
     summary: bool
-    def __init__(self, status: _Optional[str] = ..., text: _Optional[str] = ..., before: _Optional[int] = ..., documents: bool = ..., submission: _Optional[str] = ..., summary: bool = ...) -> None: ...
+    def __init__(self, status: _Optional[str] = ..., text: _Optional[str] = ..., before: _Optional[int] = ..., documents: _Optional[bool] = ..., submission: _Optional[str] = ..., summary: _Optional[bool] = ...) -> None: ...
 
 class ModerateSubmission(_message.Message):
     __slots__ = ("submission", "action", "reason", "via", "by")
@@ -3925,7 +3925,7 @@ class StandbyState(_message.Message):
     copy_only: bool
     version: str
     disk: DiskSpace
-    def __init__(self, peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., behind_s: _Optional[float] = ..., age_s: _Optional[float] = ..., problem: _Optional[str] = ..., waiting: _Optional[int] = ..., silent_s: _Optional[float] = ..., confirmed: bool = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., copy_only: bool = ..., version: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ...) -> None: ...
+    def __init__(self, peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., behind_s: _Optional[float] = ..., age_s: _Optional[float] = ..., problem: _Optional[str] = ..., waiting: _Optional[int] = ..., silent_s: _Optional[float] = ..., confirmed: _Optional[bool] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., copy_only: _Optional[bool] = ..., version: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ...) -> None: ...
 
 class HeldCheckpoint(_message.Message):
     __slots__ = ("session", "step")
@@ -3949,7 +3949,7 @@ class ReportStandby(_message.Message):
     wait: bool
     follows_changes: bool
     copy_of: str
-    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., confirmed: _Optional[_Iterable[str]] = ..., copying: _Optional[_Iterable[_Union[HeldCheckpoint, _Mapping]]] = ..., wait: bool = ..., follows_changes: bool = ..., copy_of: _Optional[str] = ...) -> None: ...
+    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., confirmed: _Optional[_Iterable[str]] = ..., copying: _Optional[_Iterable[_Union[HeldCheckpoint, _Mapping]]] = ..., wait: _Optional[bool] = ..., follows_changes: _Optional[bool] = ..., copy_of: _Optional[str] = ...) -> None: ...
 
 class StandbyReported(_message.Message):
     __slots__ = ("stores", "orchestrators", "standbys", "wanted", "epoch", "own_addresses")
@@ -3989,7 +3989,7 @@ class StoreChanges(_message.Message):
     keys: _containers.RepeatedScalarFieldContainer[str]
     complete: bool
     other_writes: int
-    def __init__(self, position: _Optional[int] = ..., keys: _Optional[_Iterable[str]] = ..., complete: bool = ..., other_writes: _Optional[int] = ...) -> None: ...
+    def __init__(self, position: _Optional[int] = ..., keys: _Optional[_Iterable[str]] = ..., complete: _Optional[bool] = ..., other_writes: _Optional[int] = ...) -> None: ...
 
 class SingleCopy(_message.Message):
     __slots__ = ("since_unix_s", "everything", "changes")
@@ -3999,7 +3999,7 @@ class SingleCopy(_message.Message):
     since_unix_s: float
     everything: bool
     changes: int
-    def __init__(self, since_unix_s: _Optional[float] = ..., everything: bool = ..., changes: _Optional[int] = ...) -> None: ...
+    def __init__(self, since_unix_s: _Optional[float] = ..., everything: _Optional[bool] = ..., changes: _Optional[int] = ...) -> None: ...
 
 class CompareStore(_message.Message):
     __slots__ = ("keys", "sha256s", "by")
@@ -4035,7 +4035,7 @@ class AcceptSetAside(_message.Message):
     DISCARD_FIELD_NUMBER: _ClassVar[int]
     numbers: _containers.RepeatedScalarFieldContainer[int]
     discard: bool
-    def __init__(self, numbers: _Optional[_Iterable[int]] = ..., discard: bool = ...) -> None: ...
+    def __init__(self, numbers: _Optional[_Iterable[int]] = ..., discard: _Optional[bool] = ...) -> None: ...
 
 class SetAsideDecision(_message.Message):
     __slots__ = ("number", "description", "sender", "release", "obstacle")
@@ -4057,7 +4057,7 @@ class SetAsideList(_message.Message):
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     decisions: _containers.RepeatedCompositeFieldContainer[SetAsideDecision]
     single_copy: bool
-    def __init__(self, decisions: _Optional[_Iterable[_Union[SetAsideDecision, _Mapping]]] = ..., single_copy: bool = ...) -> None: ...
+    def __init__(self, decisions: _Optional[_Iterable[_Union[SetAsideDecision, _Mapping]]] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class ListStore(_message.Message):
     __slots__ = ("store", "prefix", "digest", "buckets", "bucket_count", "epoch")
@@ -4151,7 +4151,7 @@ class GovernorKeyReleased(_message.Message):
     __slots__ = ("deleted",)
     DELETED_FIELD_NUMBER: _ClassVar[int]
     deleted: bool
-    def __init__(self, deleted: bool = ...) -> None: ...
+    def __init__(self, deleted: _Optional[bool] = ...) -> None: ...
 
 class InspectStandby(_message.Message):
     __slots__ = ()
@@ -4171,7 +4171,7 @@ class StandbyCopy(_message.Message):
     taking_over: bool
     charters: _containers.RepeatedScalarFieldContainer[bytes]
     unanswered: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., store_answers: bool = ..., position: _Optional[_Iterable[int]] = ..., taking_over: bool = ..., charters: _Optional[_Iterable[bytes]] = ..., unanswered: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., store_answers: _Optional[bool] = ..., position: _Optional[_Iterable[int]] = ..., taking_over: _Optional[bool] = ..., charters: _Optional[_Iterable[bytes]] = ..., unanswered: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TakeOver(_message.Message):
     __slots__ = ("charters", "catch_up")
@@ -4179,7 +4179,7 @@ class TakeOver(_message.Message):
     CATCH_UP_FIELD_NUMBER: _ClassVar[int]
     charters: _containers.RepeatedScalarFieldContainer[bytes]
     catch_up: bool
-    def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., catch_up: bool = ...) -> None: ...
+    def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., catch_up: _Optional[bool] = ...) -> None: ...
 
 class GetOwnData(_message.Message):
     __slots__ = ("key", "after")
@@ -4195,7 +4195,7 @@ class RequestErasure(_message.Message):
     REQUESTED_FIELD_NUMBER: _ClassVar[int]
     key: str
     requested: bool
-    def __init__(self, key: _Optional[str] = ..., requested: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., requested: _Optional[bool] = ...) -> None: ...
 
 class ListErasable(_message.Message):
     __slots__ = ()
@@ -4231,7 +4231,7 @@ class SetOrganizer(_message.Message):
     name: str
     organizer: bool
     by: str
-    def __init__(self, name: _Optional[str] = ..., organizer: bool = ..., by: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., organizer: _Optional[bool] = ..., by: _Optional[str] = ...) -> None: ...
 
 class ListPeopleChanges(_message.Message):
     __slots__ = ("key", "before")

@@ -74,7 +74,7 @@ class PutChunk(_message.Message):
     upload: str
     answer: bool
     data: bytes
-    def __init__(self, key: _Optional[str] = ..., token: _Optional[str] = ..., size: _Optional[int] = ..., upload: _Optional[str] = ..., answer: bool = ..., data: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., token: _Optional[str] = ..., size: _Optional[int] = ..., upload: _Optional[str] = ..., answer: _Optional[bool] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class ObjectStored(_message.Message):
     __slots__ = ()
@@ -92,7 +92,7 @@ class ObjectProgress(_message.Message):
     error: str
     reason: str
     later: bool
-    def __init__(self, read_bytes: _Optional[int] = ..., stored: bool = ..., error: _Optional[str] = ..., reason: _Optional[str] = ..., later: bool = ...) -> None: ...
+    def __init__(self, read_bytes: _Optional[int] = ..., stored: _Optional[bool] = ..., error: _Optional[str] = ..., reason: _Optional[str] = ..., later: _Optional[bool] = ...) -> None: ...
 
 class GetObject(_message.Message):
     __slots__ = ("key", "token", "signed", "start")
@@ -104,7 +104,7 @@ class GetObject(_message.Message):
     token: str
     signed: bool
     start: int
-    def __init__(self, key: _Optional[str] = ..., token: _Optional[str] = ..., signed: bool = ..., start: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., token: _Optional[str] = ..., signed: _Optional[bool] = ..., start: _Optional[int] = ...) -> None: ...
 
 class DataChunk(_message.Message):
     __slots__ = ("size", "url", "start", "data")
