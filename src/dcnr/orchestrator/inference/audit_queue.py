@@ -210,7 +210,7 @@ class AuditQueue:
         for id, served in self._served.items():
             self.models.setdefault(id, AuditorSet(effects=effects, weights=served.weights))
         for id, model in list(self.models.items()):
-            model.served, model.awaited = self._served.get(id), None
+            model.served = self._served.get(id)
             computing = [audit.auditor for audit in self._audits if audit.model is model]
             model.refresh(has_audits=model in audited, computing=computing)
             if model.served is not None:

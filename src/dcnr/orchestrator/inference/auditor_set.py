@@ -76,7 +76,8 @@ class AuditorSet:
     """The last time at which a PNode began to load the model version for audits."""
     leases: dict[PeerId, _Lease] = field(default_factory=dict)
     awaited: tuple[Node, AuditNeeds] | None = None
-    """The PNode on which a due audit waits for the memory of an auditor, with the audit's needs."""
+    """The PNode on which a due audit waits for the memory of an auditor, with the audit's needs. The wait, and so the
+    auditor's turn, lasts until a heartbeat shows that memory as reserved."""
     refusals: deque[tuple[m.Descriptor, str]] = field(default_factory=lambda: deque(maxlen=_REFUSALS_WARNED))
     """The auditors that have given up on an audit since the last result, each with the reason."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
@@ -240,6 +241,7 @@ class AuditorSet:
                 needed_at=now,
             )
             self._renew(node)
+            self.awaited = node, needs
         if loads:
             self.grown_at = now
         return loads
@@ -280,6 +282,9 @@ class AuditorSet:
                 self.end(peer)
             elif lease.update([state], self.effects):
                 self._renew(node)
+        awaited_lease = self.leases.get(self.awaited[0].descriptor.peer) if self.awaited else None
+        if awaited_lease is None or awaited_lease.state is not None:
+            self.awaited = None
 
     def _renew(self, node: Node) -> None:
         # An untrusted PNode only audits in a dispute, when it may also have to replace the distrusted one.
