@@ -33,6 +33,7 @@ from dcnr.protocol.messages import (
 from dcnr.roles.joining import client_security
 from dcnr.runtime.keys import PrivateKey, open_certificate
 from dcnr.system.charter_files import seal
+from dcnr.transport.grpc import forwarding
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
 from dcnr.transport.grpc.data_client import DataClient
@@ -172,6 +173,7 @@ PUBLIC_STATUS = Status(
     store="",
     resident_bytes=0,
     standbys=(StandbyState(peer="s", addresses=("s:1",)),),
+    expiry_warnings=("for an operator, who may have no other role",),
 )
 STATUS = replace(
     PUBLIC_STATUS,
@@ -251,6 +253,15 @@ async def test_the_store_judges_a_forwarded_call_by_what_it_knows_of_the_machine
         store.community.blocked = frozenset({ann.id})
         with pytest.raises(Refused, match="was excluded"):
             await machine.call(SessionQuery())
+
+
+async def test_only_a_standby_can_call_for_another_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(forwarding, "metadata", lambda: ((forwarding._KEY, "bobs/"),))
+    async with Orchestrator(tmp_path, ORCHESTRATOR, role="orchestrator") as orchestrator:
+        orchestrator.community.standing = lambda peer, invite: Reader(person="bob" if peer == "bobs" else "")
+        async with OrchestratorClient(orchestrator.address, security=Member(tmp_path, ANN).security) as client:
+            with pytest.raises(Refused, match="is a guest's"):
+                await client.call(ListPersonalKeys())
 
 
 async def test_a_pnode_is_not_taken_for_an_orchestrator(tmp_path: Path) -> None:

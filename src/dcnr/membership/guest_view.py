@@ -44,6 +44,7 @@ def status_for_guest(status: m.Status) -> m.Status:
         waits_for=status.waits_for,
         domains=_domains_for_guest(status.domains),
         charter_expires_unix_s=status.charter_expires_unix_s,
+        expiry_warnings=status.expiry_warnings,  # An operator reads like a guest, and anybody may list certificates.
         nodes=status.nodes,
         too_old=status.too_old,
         sessions=status.sessions,
