@@ -23,6 +23,7 @@ from dcnr.ids import Incarnation
 from dcnr.machine import Handle, TensorRef
 from dcnr.protocol import messages
 from dcnr.protocol.messages import Heartbeat, Message, Progress, StepSummary
+from dcnr.transport.grpc import codec
 from dcnr.transport.grpc.codec import MESSAGE_CLASSES, from_proto, parse, proto_class, to_proto
 from dcnr.transport.grpc.generated import group_pb2, link_pb2, messages_pb2, reachability_pb2, relay_pb2, services_pb2
 from dcnr.transport.grpc.link import chunk_frame, control_frame
@@ -230,6 +231,19 @@ def _facts(files: descriptor_pb2.FileDescriptorSet) -> dict[str, tuple[Any, ...]
                     rpc.server_streaming,
                 )
     return facts
+
+
+def test_the_read_rights_in_the_news_for_many_pnodes_are_converted_once() -> None:
+    def news(operator: str, subject: str) -> messages.CommunityNews:
+        standing = messages.MachineStanding(subject=subject, reader=messages.Reader(person="ana"))
+        rights = messages.ReadRights(machines=(standing,), sessions=())
+        return messages.CommunityNews(charters=(), blocked=(), revoked=(), operator=operator, rights=rights)
+
+    first, second, changed = news("ann", "laptop"), news("ben", "laptop"), news("ann", "desktop")
+    convert = next(encode for name, encode, _ in codec._CONVERSIONS[type(first)].fields if name == "rights")
+    assert convert(first.rights) is convert(second.rights)
+    to_proto(first).rights.Clear()  # It is a copy.
+    assert [from_proto(to_proto(sent)) for sent in (second, changed)] == [second, changed]
 
 
 def test_nothing_of_the_committed_description_is_gone_or_changed() -> None:

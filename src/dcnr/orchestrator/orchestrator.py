@@ -223,7 +223,7 @@ class OrchestratorMachine:
             self._operators.on_standing_changed.append(self._models.standing_changed)
             self._operators.on_demotion = self._models.revoke_tokens
             self._operators.session_privacies = self._sessions.privacies
-            self._effects.on_session_privacy = self._operators.announce
+            self._effects.on_session_privacy = self._operators.announce_sessions
         self._leases.owned = lambda: [o.id for o in self._sessions.owners.values() if o.active]
         self._leases.has_sessions = lambda: any(owner.phase not in ENDED for owner in self._sessions.owners.values())
         self._pnodes = PNodes(

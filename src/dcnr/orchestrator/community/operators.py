@@ -183,18 +183,30 @@ class Operators:
             node.operator, node.operator_known, node.trusted_until_unix_s = operator, True, until_unix_s
             node.person = person
             news.append(peer)
-        self.announce(news)
+        self._announce(self._standings(), news)
         for peer in changed:
             for callback in self.on_standing_changed:
                 callback(peer)
 
-    def announce(self, peers: Iterable[PeerId] = ()) -> None:
+    def announce_sessions(self) -> None:
+        """Tells all PNodes the privacy of the sessions, if it has changed."""
+        if (rights := self._admissions.rights) is not None:
+            self._announce(rights.machines)
+
+    def _announce(self, machines: tuple[m.MachineStanding, ...], peers: Iterable[PeerId] = ()) -> None:
         """Sends the community's news to ``peers``, and to all PNodes if it has changed who may read their objects."""
-        if self.complete and (rights := self._rights()) != self._admissions.rights:
+        sessions = (
+            m.SessionPrivacy(session=session, privacy=privacy)
+            for session, privacy in self.session_privacies().items()
+            if privacy != documents_privacy(self._community.charter)
+        )
+        rights = m.ReadRights(machines=machines, sessions=tuple(sessions))
+        if self.complete and rights != self._admissions.rights:
             self._admissions.rights, peers = rights, self._effects.nodes
         self._admissions.tell(peers)
 
-    def _rights(self) -> m.ReadRights:
+    def _standings(self) -> tuple[m.MachineStanding, ...]:
+        """The standing of the machines and invites that have an owner or a certificate."""
         subjects = {certificate.subject for _, certificate in self._certificates}
         subjects.update(peer for peer, _ in self._owners.owned())
         machines = []
@@ -202,12 +214,7 @@ class Operators:
             node = self._effects.nodes.get(subject)
             reader = self._standing(subject, "" if node is None else node.invite)
             machines.append(m.MachineStanding(subject=subject, reader=reader))
-        sessions = (
-            m.SessionPrivacy(session=session, privacy=privacy)
-            for session, privacy in self.session_privacies().items()
-            if privacy != documents_privacy(self._community.charter)
-        )
-        return m.ReadRights(machines=tuple(machines), sessions=tuple(sessions))
+        return tuple(machines)
 
     def in_use(self) -> dict[OperatorCertificate, list[PeerId]]:
         """Groups the known PNodes that are not excluded by the certificate with which the trust in them ends."""

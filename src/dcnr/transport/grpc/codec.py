@@ -12,6 +12,7 @@ import math
 import typing
 from collections.abc import Callable
 from enum import IntEnum, StrEnum
+from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Any
 
@@ -157,7 +158,10 @@ def _item(owner: type[Any], name: str, hint: Any) -> tuple[_Convert, _Convert]:
     if _is_enum(hint):
         return attrgetter("value"), hint
     conversion = _conversion(hint)
-    return (lambda value: _encode(conversion, value)), (lambda proto: _decode(conversion, proto))
+    encode: _Convert = partial(_encode, conversion)
+    if hint is messages.ReadRights:  # All PNodes get the same list, which may name all of them.
+        encode = lru_cache(maxsize=1)(encode)
+    return encode, partial(_decode, conversion)
 
 
 def _pair(proto: Any) -> tuple[_Convert, _Convert]:
