@@ -531,11 +531,12 @@ class SessionChecker:
             holders = [p for p in self._world.processes if key in p.snapshots or key in p.guarded]
             # A removal may overtake the entry that names its PNode.
             holders += [p for p in self._world.processes if p.peer in self._parent.readers.doomed]
+            keepers = {(keeper.peer, keeper.incarnation) for keeper in self.state.keepers.get(vnode, ())}
             # So may the power failures of all keepers.
-            destroyed = any(key in process.destroyed for process in self._world.processes)
+            losers = {process.peer for process in self._world.processes if key in process.destroyed}
+            destroyed = bool(keepers) and all(peer in losers for peer, _ in keepers)
             if vnode in self._oracle.kernels.updated and not holders and not destroyed:
                 raise Violation("CheckpointAtomic", f"nobody keeps the state of {vnode} of base {base}")
-            keepers = {(keeper.peer, keeper.incarnation) for keeper in self.state.keepers.get(vnode, ())}
             for process in self._world.live_processes():
                 if (process.peer, process.incarnation) in keepers and process not in holders:
                     raise Violation(
