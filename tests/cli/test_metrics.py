@@ -30,8 +30,7 @@ async def answers(endpoint, *headers):
         try:
             assert "answer 42.0" in get(address, **sent)
         except HTTPError as refusal:
-            with refusal:
-                return refusal.code
+            return refusal.code
         return 200
 
     address = f"127.0.0.1:{endpoint.listener.getsockname()[1]}"

@@ -211,7 +211,8 @@ async def test_it_serves_a_split_model_with_the_tokens_of_a_whole_one_on_a_pnode
 
 @long_trial
 def test_a_session_that_needs_torch_tells_its_user_and_the_volunteer_and_waits_for_it(processes: Processes) -> None:
-    address, invite = found_community(processes)
+    address, _ = found_community(processes)
+    invite = trusted_invite(address)
     command = light_command(processes, "join", invite, "--listen", "127.0.0.1:0", "--threads", 1, "--memory", "1G")
     with dcnr.connect(address) as client, subprocess.Popen(command, stdout=subprocess.PIPE, encoding="utf-8") as light:
         try:

@@ -3,6 +3,7 @@
 import shutil
 import socket
 import subprocess
+import urllib.error
 import urllib.request
 
 import pytest
@@ -31,8 +32,12 @@ def free_address():
 
 
 def get(address, path="/metrics", data=None, **headers):
-    with _DIRECT.open(urllib.request.Request(f"http://{address}{path}", data, headers)) as response:
-        return response.read().decode()
+    try:
+        with _DIRECT.open(urllib.request.Request(f"http://{address}{path}", data, headers)) as response:
+            return response.read().decode()
+    except urllib.error.HTTPError as refusal:
+        refusal.close()  # It is an open response too.
+        raise
 
 
 def values(families):
