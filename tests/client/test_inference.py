@@ -751,6 +751,20 @@ async def test_a_request_waits_for_a_machine_that_may_read_it_and_never_fails_ov
     assert network.asked[-1].privacies == (TRUSTED_DATA, question.privacy)
 
 
+async def test_the_download_of_a_machine_that_may_not_read_a_request_does_not_keep_it_waiting():
+    network = Network(untrusted("ben", BENS, state="loading", progress=0.0))
+    async with network.client(QUICK) as client, client.answers("it") as answers:
+        await answers.model()
+        asking, ends_at = asyncio.create_task(ask(answers)), asyncio.get_running_loop().time() + 30
+        while not asking.done() and (left_s := ends_at - asyncio.get_running_loop().time()) > 0:
+            network.tell(untrusted("ben", BENS, state="loading", progress=1 - left_s / 30))
+            network.replicas = replace(network.replicas, definition=b"")
+            await asyncio.wait([asking], timeout=QUICK.client_patience_s / 10)
+        assert asking.done()
+        with pytest.raises(Unavailable):
+            await asking
+
+
 @pytest.mark.parametrize(
     ("reason", "person", "logprobs", "code"),
     [

@@ -80,7 +80,8 @@ class ReplicaChooser:
                 return self._best(available, completion, now)
             if ready and isinstance(completion.lost, NoCapacity) and not completion.given:
                 raise completion.lost
-            left_s = max(completion.heard_at, self._replicas.moved_at) + self._patience_s(completion, allowed) - now
+            moved_at = self._replicas.moved_at_for(completion.params.privacy)
+            left_s = max(completion.heard_at, moved_at) + self._patience_s(completion, allowed) - now
             if left_s <= 0:
                 raise self._unserved(completion)
             backoffs_s = [self._retry_at(replica) - now for replica in ready]

@@ -153,6 +153,8 @@ class ReplicaTracker:
         """Event loop time of the orchestrator's newest update."""
         self.moved_at = 0.0
         """Event loop time of the last progress towards a ready replica. Each restarts the timeout of requests that wait for one."""
+        self._restarted_at = 0.0
+        """Event loop time at which the weights have last changed, or the wait for a turn has ended."""
         self.interruptions = 0
         """Number of times that no orchestrator has answered."""
         self._failed_at: dict[PeerId, float] = {}
@@ -242,6 +244,11 @@ class ReplicaTracker:
     def readable(self, privacy: Privacy) -> list[m.Replica]:
         """The ready and loading replicas that may read a request."""
         return [replica for replica in (*self.ready, *self.loading) if reads(replica, privacy)]
+
+    def moved_at_for(self, privacy: Privacy) -> float:
+        """Like :attr:`moved_at`, but the progress of replicas is none for a request that none of them may read."""
+        is_left_out = (self.ready or self.loading) and not self.readable(privacy)
+        return self._restarted_at if is_left_out else self.moved_at
 
     def why_unserved(self, privacy: Privacy) -> str:
         """Why no ready or loading replica may read a request; '' = one may, or the orchestrator has not said why."""
@@ -385,7 +392,7 @@ class ReplicaTracker:
             self._model = replace(self._model, context=context)
         self.reason, self.unaudited = update.reason, update.unaudited
         if self.queued and not update.queued:  # The wait for a turn does not count towards a request's timeout.
-            self.moved_at = self.updated_at
+            self.moved_at = self._restarted_at = self.updated_at
         self.queued, self.too_large = update.queued, update.too_large
         self.distrusted = frozenset(update.distrusted)
         self._changed_standings = {change.peer: change.reader for change in update.changed}
@@ -395,6 +402,8 @@ class ReplicaTracker:
         for one in before:
             if all(one.peer != other.peer for other in self.loading):
                 self._failed_at[one.peer] = max(one.progress, self._failed_at.get(one.peer, 0.0))
+        if is_new:
+            self._restarted_at = self.updated_at
         if self.ready or is_new:
             self._failed_at, self.last_reason = {}, ""
         further = not self._failed_at or any(one.progress > self._failed_at.get(one.peer, -1.0) for one in self.loading)
