@@ -116,7 +116,9 @@ def test_a_blocked_machine_deletes_its_copy_and_copies_again_once_it_is_admitted
     await_copy(founder)
     assert people.exists()
     run("nodes", "block", laptop.peer, *network)
-    assert "it is excluded" in call(founder, m.GetStatus()).standbys[0].problem
+    status = call(founder, m.GetStatus())
+    assert "it is excluded" in status.standbys[0].problem
+    assert status.single_copy.everything
     until(lambda: not people.exists())
     run("nodes", "block", laptop.peer, "--undo", *network)
     until(people.exists)

@@ -125,7 +125,8 @@ def copy_findings(status: m.Status) -> Iterator[Finding]:
     """Yields the findings about the standbys, and about what they lack."""
     single = status.single_copy
     if single is not None and not (single.everything and status.mirror):
-        reporting = tuple(state.peer[:12] for state in status.standbys if 0 <= state.silent_s <= SILENT_S)
+        admitted = (state for state in status.standbys if not state.excluded)
+        reporting = tuple(state.peer[:12] for state in admitted if 0 <= state.silent_s <= SILENT_S)
         kind = "no_copy" if single.everything else "uncopied"
         yield Finding(
             kind=kind, urgent=not reporting, names=reporting, count=single.changes, unix_s=single.since_unix_s

@@ -42,6 +42,8 @@ class StandbyState(Message):
     version: str = ""
     """The standby's version of DCNR; '' = 0.5 or older, or it has not reported."""
     disk: DiskSpace | None = None
+    excluded: bool = False
+    """Whether the standby gets no data any more. A copy then deletes its files."""
 
     @property
     def direct(self) -> tuple[str, ...]:

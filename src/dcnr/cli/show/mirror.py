@@ -34,6 +34,9 @@ def tell_mirrored(net: Client, part: str, advice: str = "") -> Status | None:
     lacking = [standby for standby in status.standbys if not standby.confirmed]
     serving = [standby for standby in lacking if not standby.copy_only and (standby.addresses or standby.silent_s >= 0)]
     for standby in lacking:
+        if standby.excluded and standby.copy_only:
+            warn(f"copy {standby.peer[:12]} is excluded, and deletes its files. For a new one:  dcnr invite --copy")
+            continue
         lack = "does not have it yet, and would serve as before" if standby in serving else "will copy it"
         warn(f"standby {standby.peer[:12]} {lack} ({described(standby)})")
     if serving and advice:

@@ -44,7 +44,8 @@ class Standbys:
         for peer in self.community.standbys:
             known = self._known.get(peer) or _Standby(state=m.StandbyState(peer=peer))
             state, silent_s = known.state, -1.0 if known.heard_at is None else now - known.heard_at
-            if peer in self.community.blocked:
+            state = replace(state, excluded=peer in self.community.blocked)
+            if state.excluded:
                 removal = f"dcnr charter propose --remove-standby {peer[:12]}"
                 state = replace(state, problem=f"it is excluded, and gets no data. To drop it:  {removal}")
             # The times have grown since the report, except those that are negative, which means unknown.

@@ -31,7 +31,7 @@ class SingleCopyCount:
 
     def state(self) -> m.SingleCopy | None:
         """Returns what is on one machine only; ``None`` = nothing."""
-        named, living = {state.peer for state in self._standbys.states()}, self._barrier.holders()
+        named, living = {state.peer for state in self._standbys.states() if not state.excluded}, self._barrier.holders()
         emptied = {state.peer for state in self._standbys.states() if state.silent_s >= 0 > state.age_s}
         self._holders = sorted((named - emptied) & {*self._holders, *(state.peer for state in living)})
         if not self._holders:

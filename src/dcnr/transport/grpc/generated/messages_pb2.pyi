@@ -3898,7 +3898,7 @@ class ModerateSubmission(_message.Message):
     def __init__(self, submission: _Optional[str] = ..., action: _Optional[str] = ..., reason: _Optional[str] = ..., via: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
 
 class StandbyState(_message.Message):
-    __slots__ = ("peer", "addresses", "url", "behind_s", "age_s", "problem", "waiting", "silent_s", "confirmed", "domains", "copy_only", "version", "disk")
+    __slots__ = ("peer", "addresses", "url", "behind_s", "age_s", "problem", "waiting", "silent_s", "confirmed", "domains", "copy_only", "version", "disk", "excluded")
     PEER_FIELD_NUMBER: _ClassVar[int]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
@@ -3912,6 +3912,7 @@ class StandbyState(_message.Message):
     COPY_ONLY_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     DISK_FIELD_NUMBER: _ClassVar[int]
+    EXCLUDED_FIELD_NUMBER: _ClassVar[int]
     peer: str
     addresses: _containers.RepeatedScalarFieldContainer[str]
     url: str
@@ -3925,7 +3926,8 @@ class StandbyState(_message.Message):
     copy_only: bool
     version: str
     disk: DiskSpace
-    def __init__(self, peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., behind_s: _Optional[float] = ..., age_s: _Optional[float] = ..., problem: _Optional[str] = ..., waiting: _Optional[int] = ..., silent_s: _Optional[float] = ..., confirmed: _Optional[bool] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., copy_only: _Optional[bool] = ..., version: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ...) -> None: ...
+    excluded: bool
+    def __init__(self, peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., behind_s: _Optional[float] = ..., age_s: _Optional[float] = ..., problem: _Optional[str] = ..., waiting: _Optional[int] = ..., silent_s: _Optional[float] = ..., confirmed: _Optional[bool] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., copy_only: _Optional[bool] = ..., version: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., excluded: _Optional[bool] = ...) -> None: ...
 
 class HeldCheckpoint(_message.Message):
     __slots__ = ("session", "step")
