@@ -148,7 +148,7 @@ def test_documents_can_be_kept_on_trusted_pnodes_and_freed_again(people: tuple[P
     ann.does("charter", "propose", FILE, "--trusted-documents", "--output", "2.json")
     assert re.search("documents +only on trusted PNodes", ann.does("charter", "show", "2.json"))
     ann.does("charter", "propose", "2.json", "--no-trusted-documents", "--output", "3.json")
-    assert re.search("documents +on any PNode", ann.does("charter", "show", "3.json"))
+    assert re.search("documents +on trusted PNodes and those of all members", ann.does("charter", "show", "3.json"))
 
 
 def test_only_an_open_community_widens_who_reads_questions(people: tuple[Person, ...]) -> None:

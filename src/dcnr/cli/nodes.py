@@ -157,11 +157,12 @@ def nodes(
     )
     print_disks(present, names)
     if none_trusted:
-        advice = (
-            "Certify a PNode of your own:  dcnr trust issue PNODE"
-            if may_certify
-            else "An operator of the community can certify one."
-        )
+        if absent := [name_of(info) for info in infos if not (info.untrusted or info.excluded)]:
+            advice = f"Switch on {printable(' or '.join(absent))}."
+        elif may_certify:
+            advice = "Certify a PNode of your own:  dcnr trust issue PNODE"
+        else:
+            advice = "An operator of the community can certify one."
         warn(f"No PNode is trusted and connected, so nothing trains, and machines only answer their owners. {advice}")
 
     def remark(text: str) -> None:

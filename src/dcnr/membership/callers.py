@@ -164,6 +164,6 @@ def _lacks_role(caller: Caller, call: str, access: Access) -> str:
     if access.roles.isdisjoint((PRODUCER, MEMBER)):
         return f"{call} is for {access.named}, and the charter does not name {key}"
     return (
-        f"this is for {access.named} ({call}), and your key is not one of them: {key}. A governor admits it with "
-        f"`dcnr charter propose --add-producer {key}`"
+        f"this is for {access.named} ({call}), and your key is not one of them: {key}. A producer can read "
+        f"everything. A governor admits it with `dcnr charter propose --add-producer {key}`"
     )

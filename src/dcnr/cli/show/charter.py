@@ -68,7 +68,7 @@ def _settings(charter: Charter) -> dict[str, str]:
         "approvals": f"{charter.approvals} for each submitted example",
         "promotion": "after winning a vote" if charter.vote else "without a vote",
         "questions": _QUESTIONS[charter.questions],
-        "documents": "only on trusted PNodes" if charter.trusted_documents else "on any PNode",
+        "documents": "only on trusted PNodes" if charter.trusted_documents else _QUESTIONS["members"],
         "instructions": repr(charter.instructions) if charter.instructions else "none",
         "standby limit": f"{charter.standby_hours} h after its last complete copy",
         "expires": "never" if expires is None else f"{expires:%Y-%m-%d}",

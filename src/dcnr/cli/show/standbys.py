@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 FOUNDER_ADVICE = """\
 You govern with your key. Keep a copy on another machine or a USB stick:  dcnr identity backup FILE
 If this machine is lost, a standby can only take over with a governor's key.
-A standby keeps the model answering while this machine is off. On another member's machine:  dcnr standby INVITE"""
+A standby keeps the model answering while this machine is off, and reads everything. On another machine that you trust:  dcnr standby INVITE"""
 ADVISED = "founder-advised"
 """The file in a home that records that its user has been given :data:`FOUNDER_ADVICE`."""
 _FIRST_COPY = "still downloading"
@@ -72,8 +72,8 @@ def warning(finding: Finding, status: Status) -> str:
             return _single_copy_warning(finding, status)
         case "no_standby":
             return (
-                "this community has no standby, so its model stops answering while the store's machine is off. On another member's "
-                "machine:  dcnr standby INVITE"
+                "this community has no standby, so its model stops answering while the store's machine is off. A standby reads "
+                "everything. On another machine that you trust:  dcnr standby INVITE"
             )
         case "copy_old":
             return (
@@ -102,7 +102,8 @@ def _single_copy_warning(finding: Finding, status: Status) -> str:
         lack = f"everything is {place}, {since}: this community has no standby with a copy"
         if reporting:
             return f"{lack}. Standby {reporting[0]} is making its first"
-        if any(state.copy_only for state in status.standbys):  # As after `dcnr init`, until its command is typed.
+        # As after `dcnr init`, until its command is typed.
+        if any(state.copy_only and not state.excluded for state in status.standbys):
             lack += ". The machine that was invited to keep one is off, or has yet to use its invite"
         return f"{lack}. {_how_to_copy(status)}"
     lack = f"{'1 change is' if finding.count == 1 else f'{finding.count} changes are'} {place}, {since}"

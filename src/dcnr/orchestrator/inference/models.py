@@ -33,6 +33,7 @@ from dcnr.orchestrator.pace import Poll
 from dcnr.orchestrator.placement.problem import Problem
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
+from dcnr.trust.expiry import NO_TRUSTED_PNODE
 from dcnr.trust.readers import GUEST, TRUSTED_DATA
 
 FindVersion = Callable[[str, str], Flow[ModelVersion]]
@@ -528,7 +529,8 @@ def _replica_warning(served: ReplicaSet, is_queued: bool) -> str:
         return f"{name!r} takes turns with other work for memory, and its requests wait. Add a PNode, or give one more memory."
     if not replicas:
         is_missed = served.reason and not served.yielded and any(node.usable for node in effects.nodes.values())
-        return f"Nothing serves {name!r}: {served.reason}. Add a PNode, or give one more memory." if is_missed else ""
+        advice = "" if NO_TRUSTED_PNODE in served.reason else " Add a PNode, or give one more memory."
+        return f"Nothing serves {name!r}: {served.reason}.{advice}" if is_missed else ""
     if TRUSTED_DATA in served.unserved:
         return (
             f"Only untrusted PNodes serve {name!r}, and they may not read private requests: {served.reason}. "
