@@ -45,7 +45,7 @@ function Command({ commands }) {
     }
     <label class="field">
       ${system === "windows" ? t("lending.paste_windows") : t("lending.paste")}
-      <textarea class="command" rows="5" readonly value=${commands[system]} onFocus=${selectAll} />
+      <textarea class="command" rows="7" readonly value=${commands[system]} onFocus=${selectAll} />
     </label>
     <button class="start" onClick=${({ target }) => copy(commands[system], target)}>${t("common.copy")}</button>
     <p class="muted note">${t("lending.once")}</p>`;
