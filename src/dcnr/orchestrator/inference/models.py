@@ -18,7 +18,7 @@ from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
 from dcnr.model.weight_formats import GGUF_FORMAT, precisions
 from dcnr.orchestrator.community.distrust import Distrust
-from dcnr.orchestrator.community.rules import believes_client, reader_of
+from dcnr.orchestrator.community.rules import believes_client, lacks_trusted, reader_of
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference import contenders, demand
 from dcnr.orchestrator.inference.audit_queue import AuditQueue
@@ -33,7 +33,6 @@ from dcnr.orchestrator.pace import Poll
 from dcnr.orchestrator.placement.problem import Problem
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
-from dcnr.trust.expiry import NO_TRUSTED_PNODE
 from dcnr.trust.readers import GUEST, TRUSTED_DATA
 
 FindVersion = Callable[[str, str], Flow[ModelVersion]]
@@ -529,7 +528,7 @@ def _replica_warning(served: ReplicaSet, is_queued: bool) -> str:
         return f"{name!r} takes turns with other work for memory, and its requests wait. Add a PNode, or give one more memory."
     if not replicas:
         is_missed = served.reason and not served.yielded and any(node.usable for node in effects.nodes.values())
-        advice = "" if NO_TRUSTED_PNODE in served.reason else " Add a PNode, or give one more memory."
+        advice = "" if lacks_trusted(effects) else " Add a PNode, or give one more memory."
         return f"Nothing serves {name!r}: {served.reason}.{advice}" if is_missed else ""
     if TRUSTED_DATA in served.unserved:
         return (
