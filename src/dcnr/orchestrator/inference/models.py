@@ -173,7 +173,7 @@ class ServedModels:
                 if subscription.requests[request].reader != reader:
                     effects.refuse(request, Unavailable("the standing of this machine has changed"))
                     self.gone(request)
-        hosting = [served for served in self._loaded_sets() if any(peer in one.hosts for one in served.offered)]
+        hosting = [served for served in self._loaded_sets() if any(peer in replica.hosts for replica in served.offered)]
         if not (hosting or node.servings):  # As for each PNode that has just connected.
             return
         self._changed_until[peer] = effects.now + effects.limits.response_finish_s
