@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from dcnr.cli import join
 from dcnr.cli.connection import find_network
 from dcnr.cli.join import _check_loopback
 from dcnr.cli.main import app
+from dcnr.cli.service import lifecycle
 from dcnr.errors import Unreachable
 from dcnr.membership.community import COMMUNITY
 from dcnr.membership.invite import Invite
@@ -63,7 +63,7 @@ sys.stdin.read()
 
 @pytest.mark.trial
 def test_a_machine_leaves_only_when_its_process_has_ended(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(join, "_END_S", 0.1)
+    monkeypatch.setattr(lifecycle, "STOP_S", 0.1)
     leave = ["leave"]
     command = [sys.executable, "-c", STUBBORN, str(home)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
