@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.machine import Respond
+from dcnr.machine import Respond, StoreCreate
 from dcnr.membership.identity import sign
 from dcnr.membership.invite import invite_id
 from dcnr.model.graph import json_bytes
@@ -56,6 +56,15 @@ def test_a_copy_is_blocked_and_admitted_again_with_its_machine(club):
     assert club.copy_reads
     assert not club.copy_reads_at_the_reply_to(BLOCK)
     assert club.copy_reads_at_the_reply_to(replace(BLOCK, undo=True))
+
+
+def test_a_copy_stays_if_another_orchestrator_undoes_the_block_of_its_machine_first(club):
+    club.send(BLOCK)
+    while not any(isinstance(effect, StoreCreate) and effect.key == decision_key(2) for effect in club.out):
+        club.store.perform(club.out.pop(0))
+    club.store.objects[decision_key(2)] = json_bytes({"peer": machine(1), "invite": "", "undo": True})
+    club.store.settle()
+    assert club.copy_reads
 
 
 @pytest.mark.parametrize("of_copy", [False, True])

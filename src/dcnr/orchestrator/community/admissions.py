@@ -262,8 +262,12 @@ class Admissions:
 
     async def append(self, value: dict[str, Any]) -> None:
         """Appends a decision to the exclusion log, retrying after lost races."""
-        while not await self._decisions.append(json_bytes(value)):
+        while not await self.try_append(value):
             pass
+
+    async def try_append(self, value: dict[str, Any]) -> bool:
+        """Appends a decision to the exclusion log; ``False`` = another one won the race, and was applied instead."""
+        return await self._decisions.append(json_bytes(value))
 
     async def block(self, message: m.BlockPeer) -> m.PeerBlocked:
         known = {peer for peer in (*self._effects.nodes, *self._community.blocked) if peer.startswith(message.peer)}

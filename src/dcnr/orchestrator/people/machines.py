@@ -67,8 +67,9 @@ class Machines:
         if not (self.community.blocked or self.community.revoked or machines.removed_have_machines(directory)):
             return  # No copy can have lapsed, and finding them lists the store's invites.
         for copy in await self.admissions.copies():
-            if copy.peer not in self.community.blocked and await self._has_lapsed(copy):
-                await self.admissions.append({"peer": copy.peer, "invite": "", "undo": False})
+            # An excluded copy deletes itself, and the winner of a race may have admitted its machine again.
+            while copy.peer not in self.community.blocked and await self._has_lapsed(copy):
+                await self.admissions.try_append({"peer": copy.peer, "invite": "", "undo": False})
 
     async def _has_lapsed(self, copy: StoreCopy) -> bool:
         """Whether the machine of a copy is excluded, or has been left as a guest's by a removed person."""
