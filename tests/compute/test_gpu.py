@@ -3,6 +3,7 @@
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor
+from ctypes.util import find_library
 from dataclasses import replace
 
 import pytest
@@ -19,7 +20,7 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.lora import LoRA
 from dcnr.platform import children
 from dcnr.pnode.data_parallel import tasks as t
-from dcnr.roles.gpu import GpuProcess, GpuReport
+from dcnr.roles.gpu import GpuProcess, GpuReport, may_have_gpu
 from dcnr.workers.data_parallel.executor import ModelExecutor
 from dcnr.workers.gpu import offload
 from tests.compute.test_contributing import RECIPE, SESSION, Process, Session, names
@@ -169,6 +170,14 @@ def test_the_report_says_what_to_install_if_torch_finds_no_gpu():
     assert "newest driver. `dcnr doctor` then names the CUDA build" in report["advice"]
 
 
+@pytest.mark.parametrize(("library", "has_driver"), [(find_library("c"), True), ("no-such-driver", False)])
+def test_a_cuda_build_only_looks_for_a_gpu_if_there_is_a_driver(monkeypatch, library, has_driver):
+    monkeypatch.setattr("torch.version.cuda", "13.2")
+    monkeypatch.setattr("dcnr.roles.gpu._NVIDIA_DRIVER", library)
+    assert may_have_gpu("auto") == has_driver
+    assert may_have_gpu("cuda:0")
+
+
 def test_the_status_is_kept_for_the_doctor(tmp_path):
     GpuReport(device="cuda:0", name="A card", failure="CUDA out of memory").save(tmp_path)
     (check,) = check_gpu(tmp_path)
@@ -182,7 +191,7 @@ def nvidia_smi(tmp_path, monkeypatch):
     program.touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr("platform.machine", lambda: "x86_64")
-    monkeypatch.setattr("dcnr.roles.gpu.may_have_gpu", lambda device: False)
+    monkeypatch.setattr("dcnr.roles.gpu.is_torch_built_for_gpus", lambda: False)
     return lambda script: program.write_text(f"#!/bin/sh\n{script}\n")
 
 

@@ -6,6 +6,7 @@ A GPU's errors are permanent in a process, and its driver may hang or crash, so 
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import json
 import logging
 import os
@@ -35,6 +36,8 @@ _DEVICE = re.compile(
     r"auto|cpu|mps|(cuda|vulkan)(:\d{1,3})?|emulated(:[a-z][a-z0-9]*(@\d{1,9})?(,[a-z][a-z0-9]*(@\d{1,9})?)*)?"
 )
 _REASON_CHARACTERS = 200
+_NVIDIA_DRIVER = "nvcuda.dll" if sys.platform == "win32" else "libcuda.so.1"
+"""The library that CUDA's runtime loads."""
 
 
 def check_device(device: str) -> str:
@@ -58,12 +61,29 @@ def check_serving_device(device: str, *, gpu: bool) -> None:
 
 
 def may_have_gpu(device: str) -> bool:
-    """Whether ``device`` names a GPU for torch, or is ``auto`` with a build of torch for GPUs. It loads torch, but no driver."""
+    """Whether ``device`` names a GPU for torch, or is ``auto`` on a machine where torch might find one."""
     if device != "auto":
         return device != "cpu" and not device.startswith("vulkan")
     import torch
 
+    # PyPI's torch for Linux is built for CUDA, and the process that looks for a GPU takes seconds to import it.
+    return _has_nvidia_driver() if torch.version.cuda else is_torch_built_for_gpus()
+
+
+def is_torch_built_for_gpus() -> bool:
+    """Whether the installed torch supports CUDA, ROCm or MPS."""
+    import torch
+
     return bool(torch.backends.cuda.is_built() or torch.backends.mps.is_built())  # type: ignore[no-untyped-call]
+
+
+def _has_nvidia_driver() -> bool:
+    """Whether the library of NVIDIA's driver loads. None of its functions is called, so no GPU is touched."""
+    try:
+        ctypes.CDLL(_NVIDIA_DRIVER)
+    except OSError:
+        return False
+    return True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -256,7 +256,7 @@ def check_gpu(home: Path | None = None) -> Iterator[Check]:
         yield Check(name="gpu", found=printable(f"{report.name or report.device} {state}"), fix=advice(report))
     card = None if reports else find_card()
     if card:
-        if check_torch().fix or not gpu.may_have_gpu("auto"):
+        if check_torch().fix or not gpu.is_torch_built_for_gpus():
             lack = "built without CUDA" if has_torch() else "not installed"
             found = f"{card.name}, which sessions with --exact mixed could use, but torch is {lack}"
             yield Check(name="gpu", found=found, fix=build_advice(card))
