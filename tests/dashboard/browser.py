@@ -5,7 +5,7 @@ import importlib.util
 import os
 import shutil
 import tempfile
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import cache
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -34,7 +34,7 @@ async def browser(host="127.0.0.1", launcher=str, profile=None, arguments=(), **
         program = shutil.which("chromium-headless-shell") or program
     if program is None or importlib.util.find_spec("playwright") is None:
         pytest.skip("needs chromium, and pip install -e '.[clients]'")
-    from playwright.async_api import async_playwright
+    from playwright.async_api import Error, async_playwright
 
     async with async_playwright() as playwright:
         settings = {
@@ -57,6 +57,10 @@ async def browser(host="127.0.0.1", launcher=str, profile=None, arguments=(), **
         page.on("request", lambda request: hosts.add(urlsplit(request.url).hostname))
         try:
             yield page
+        except Error as error:
+            with suppress(Error):
+                error.add_note(f"The page's errors: {errors}. Its text:\n{await page.inner_text('body', timeout=5000)}")
+            raise
         finally:
             await chromium.close()
         assert (errors, hosts) == ([], {host} if isinstance(host, str) else host)

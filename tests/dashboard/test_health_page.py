@@ -69,7 +69,9 @@ async def test_an_organizer_reads_every_finding_and_frees_space(language):
             await page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
         await (await reply.value).finished()
 
-    async with served(Model(), KEYED, Watched(), network) as url, browser(viewport=PHONE, locale=language) as page:
+    # Each case reloads all that the page polls, which is more than the default rate limit allows a person.
+    gateway = served(Model(), KEYED, Watched(), network, person_requests_per_minute=1000)
+    async with gateway as url, browser(viewport=PHONE, locale=language) as page:
         await page.goto(f"{url}/#key={ANA}")
         await page.goto(f"{url}/#/organize/health")
         await shows(page, text("health.all_well"))
