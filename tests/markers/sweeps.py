@@ -16,8 +16,10 @@ from dcnr.errors import DCNRError
 from dcnr.transport.grpc.generated import services_pb2
 
 METHODS = [method for service in services_pb2.DESCRIPTOR.services_by_name.values() for method in service.methods]
+ENDLESS = {"FollowSession", "FollowEvents", "FollowReplicas"}
+"""The streams that do not end. All other calls are read to their end, so that a busy machine hides no reply."""
 STREAM_S = 2.0
-"""Time for which a stream that does not end is read."""
+"""Time for which an endless stream is read."""
 
 
 def requests_for(method, known):
@@ -44,7 +46,7 @@ async def call_every_rpc(security, addresses, known, rows):
         sent = iter([request]) if method.client_streaming else request
         with suppress(TimeoutError), channel.call(method, sent, raw=True) as call:
             try:
-                async with asyncio.timeout(STREAM_S if method.server_streaming else None):
+                async with asyncio.timeout(STREAM_S if method.name in ENDLESS else None):
                     if method.server_streaming:
                         async for reply in call:
                             replies.append(reply)
