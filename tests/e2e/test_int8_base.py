@@ -152,6 +152,8 @@ def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_
 
         # The promoted adapter, training on top of it, and the next candidate need no further file or serving process.
         inode = packed.stat().st_ino
+        client.drain(without.peer)  # If it has measured the higher speed, new sessions get a float32 base for its sake.
+        until(lambda: any(node.leaving for node in client.nodes()))
         client.promote(run.id, "first")
         second = client.train("first", str(tmp_path / "chats.jsonl"), steps=1, batch_size=2, eval_every=0)
         second.wait(progress=False)
