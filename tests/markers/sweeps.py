@@ -16,10 +16,10 @@ from dcnr.errors import DCNRError
 from dcnr.transport.grpc.generated import services_pb2
 
 METHODS = [method for service in services_pb2.DESCRIPTOR.services_by_name.values() for method in service.methods]
-ENDLESS = {"FollowSession", "FollowEvents", "FollowReplicas"}
-"""The streams that do not end. All other calls are read to their end, so that a busy machine hides no reply."""
+ENDLESS = {"FollowSession", "FollowReplicas"}
+"""The streams that may not end. All other calls are read to their end, so that a busy machine hides no reply."""
 STREAM_S = 2.0
-"""Time for which an endless stream is read."""
+"""Time for which such a stream is read."""
 
 
 def requests_for(method, known):
