@@ -21,6 +21,8 @@ from dcnr.model.lora import LoRA
 from dcnr.platform import children
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.roles.gpu import GpuProcess, GpuReport, may_have_gpu
+from dcnr.roles.pnode_options import PNodeOptions
+from dcnr.roles.training_workers import TrainingWorkers
 from dcnr.workers.data_parallel.executor import ModelExecutor
 from dcnr.workers.gpu import offload
 from tests.compute.test_contributing import RECIPE, SESSION, Process, Session, names
@@ -176,6 +178,24 @@ def test_a_cuda_build_only_looks_for_a_gpu_if_there_is_a_driver(monkeypatch, lib
     monkeypatch.setattr("dcnr.roles.gpu._NVIDIA_DRIVER", library)
     assert may_have_gpu("auto") == has_driver
     assert may_have_gpu("cuda:0")
+
+
+@pytest.mark.parametrize("has_mps", [False, True])
+def test_other_builds_need_no_driver_of_nvidia(monkeypatch, has_mps):
+    monkeypatch.setattr("torch.version.cuda", None)
+    monkeypatch.setattr("torch.backends.cuda.is_built", lambda: False)
+    monkeypatch.setattr("torch.backends.mps.is_built", lambda: has_mps)
+    assert may_have_gpu("auto") == has_mps
+
+
+@pytest.mark.parametrize(("device", "is_told"), [("auto", False), ("cuda", True)])
+def test_a_missing_gpu_is_only_reported_if_it_was_asked_for(tmp_path, monkeypatch, device, is_told):
+    missing, told = GpuReport(device=device, failure="torch 2.16.0 finds no such device"), []
+    monkeypatch.setattr("dcnr.roles.gpu.may_have_gpu", lambda device: True)
+    monkeypatch.setattr("dcnr.roles.gpu.examine", lambda device, limit_bytes: missing)
+    options = PNodeOptions(bootstrap=(), home=tmp_path, device=device, tell=told.append)
+    TrainingWorkers(options, tmp_path, pack=None, throttle=None, disk_bytes=None)._test_gpu()
+    assert (bool(told), GpuReport.load(tmp_path) is not None) == (is_told, is_told)
 
 
 def test_the_status_is_kept_for_the_doctor(tmp_path):
