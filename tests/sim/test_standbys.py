@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 from collections import Counter
 from dataclasses import replace
@@ -240,19 +241,23 @@ def test_a_takeover_does_not_catch_up_from_a_standby_with_another_history(lost: 
     assert run_standbys(0, course=course).violation == ""
 
 
-KNOWN_VIOLATIONS = {
-    5225: "TwoDisks: no reply has single_copy once the last standby has taken over",
-    8139: "MirrorOrder: a rebase stores the release log before older releases",
-}
+def test_replies_name_the_single_copy_after_the_last_standby_has_taken_over() -> None:
+    async def course(script: Script) -> None:
+        await script.start()
+        await elapse(6)
+        for store, heir in itertools.pairwise(script.world.sites):
+            script.world.stop(store, "killed")
+            await elapse(6)
+            await script.try_takeover(heir)
+            await elapse(30)
+        assert (heir.follower, script.world.communities[heir].charter.standbys) == (None, ())
+        reply = await Connection(heir, heir).call(ChangePerson(action="add", name="new", key_sha256=key_sha256("new")))
+        assert reply.single_copy
+
+    assert run_standbys(0, course=course).violation == ""
 
 
 @pytest.mark.trial(long=True)
-@pytest.mark.parametrize(
-    "seed",
-    [
-        pytest.param(seed, marks=pytest.mark.xfail(strict=True, raises=AssertionError, reason=reason))
-        for seed, reason in KNOWN_VIOLATIONS.items()
-    ],
-)
-def test_a_seed_with_a_known_limit_has_no_violation(seed: int) -> None:
+@pytest.mark.parametrize("seed", [464, 1038, 5225, 8139])
+def test_a_seed_that_has_found_a_bug_has_no_violation(seed: int) -> None:
     trouble_in(range(seed, seed + 1))

@@ -35,6 +35,13 @@ def is_restore(charters: Charters, takeover: Charter) -> bool:
     return standbys.isdisjoint(takeover.orchestrators)
 
 
+def expects_standby(charters: Charters) -> bool:
+    """Whether a community counts on a second disk: its charter names a standby, or has lost the last one by a takeover."""
+    named = [version.charter.version for version in charters.versions if version.charter.standbys]
+    takeovers = {version.charter.version for version in charters.versions if version.charter.takeover}
+    return bool(charters.current.standbys) or (bool(named) and max(named) + 1 in takeovers)
+
+
 def replacement_of(charters: Charters, key: str) -> Version | None:
     """Returns the charter version by which another store has replaced that of the orchestrator with this key, if there is one.
 

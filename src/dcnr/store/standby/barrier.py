@@ -11,6 +11,7 @@ from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
 from dcnr.store.standby.changes import CURRENT, DECISIONS, PARTS, Changes
 from dcnr.store.standby.reports import Standbys
+from dcnr.trust.takeover import expects_standby
 
 _DECISIONS = (
     *(m.PublishCharter, m.PublishVoteCharter, m.PublishAuditCharter, m.Certify, m.BlockPeer),
@@ -80,7 +81,7 @@ class Barrier:
 
     async def acknowledge(self, feed: str, reply: m.Message) -> m.Message:
         """Waits briefly until a standby has all of a feed so far, and returns the reply, which says so if none has."""
-        if not feed or isinstance(reply, m.Refusal) or not self._standbys.states():
+        if not feed or isinstance(reply, m.Refusal) or not expects_standby(self._standbys.community.charters):
             return reply
         position, wait_s = self._changes.feeds[feed].position, self._limits.mirror_wait_s
 
