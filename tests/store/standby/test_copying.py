@@ -220,6 +220,24 @@ async def test_a_rebased_mirror_keeps_the_common_history_and_sets_the_rest_aside
     assert await history.rebase(mirror, Wire(successor, mirror, tmp_path).remote(), "2") == 0
 
 
+async def test_a_rebase_keeps_serving_the_common_releases_and_logs_none_before_it_is_copied(tmp_path):
+    store, mirror = await pair(tmp_path)
+    successor = (await pair(tmp_path / "successor"))[0]
+    for source in (store, successor):
+        await add_release(source, b"first")
+        common = await add(source, 2, "common", b"common", promote=True)
+    await add(store, 4, "lost", b"lost", promote=True)
+    served = ServedMirror(mirror)
+    assert await CurrentCopier(store, mirror, served).round(set()) == []
+    assert await history.rebase(mirror, Wire(successor, mirror, tmp_path).remote(), "1") == 2
+    assert await mirror.list("releases/log/") == []
+    assert len(await mirror.list(f"{standby.ASIDE}1/releases/log/")) == 2
+    await served.open()
+    assert list(served.release_log) == await successor.list("releases/log/")
+    assert await CurrentCopier(successor, mirror, served).round(set()) == []
+    assert release.description_key(common) in await mirror.list(release.DESCRIPTIONS)
+
+
 @pytest.mark.trial
 async def test_the_next_current_release_evicts_the_oldest_one_at_the_disk_limit(tmp_path):
     store, mirror = await pair(tmp_path)

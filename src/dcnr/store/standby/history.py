@@ -76,11 +76,9 @@ async def rebase(mirror: Store, successor: RemoteStore, stamp: str) -> int:
 
     served, folder = ServedMirror(mirror), f"{standby.ASIDE}{stamp}/"
     await served.open()
-    for key, data in served.release_log.items():
-        await first(mirror, key, data)
-    keys = await listed(mirror)
-    lacked = await set_aside.lacking(mirror, list(filter(set_aside.is_compared, keys)), compare)
-    entries, obsolete = await set_aside.entries_for(mirror, lacked), list[str]()
+    keys = await listed(mirror) | served.release_log.keys()
+    lacked = await set_aside.lacking(served, list(filter(set_aside.is_compared, keys)), compare)
+    entries, obsolete = await set_aside.entries_for(served, lacked), list[str]()
     for session, own in sorted(layout.sessions_in(keys).items()):
         # The log goes last, by which a repetition recognizes the session.
         ordered = sorted(own, key=lambda key: (not key.startswith(session_log.log_prefix(session)), key))
@@ -99,10 +97,14 @@ async def rebase(mirror: Store, successor: RemoteStore, stamp: str) -> int:
         await first(mirror, standby.queue_key(standby.ASIDE_QUEUE, f"{stamp}-{number:09d}"), json_bytes(entry))
         if entry["do"] == standby.REFUSE:
             await first(mirror, f"{standby.BLOCKED}{entry['key_sha256']}", b"")
-    for key in (*await listed(mirror, (SNAPSHOTS, standby.RELEASE_LOG)), markers.COPIED, *reversed(obsolete)):
+    for key in (*await mirror.list(SNAPSHOTS), markers.COPIED, *reversed(obsolete)):
         await mirror.delete(key)
     for key in reversed(lacked):  # Each log stays a prefix of itself.
-        await copy(mirror, key, mirror, folder + key)
+        if key in served.release_log:
+            await first(mirror, folder + key, served.release_log[key])
+            await served.show(list(served.release_log.values())[:-1])
+        else:
+            await copy(mirror, key, mirror, folder + key)
         await mirror.delete(key)
     return len(entries)
 

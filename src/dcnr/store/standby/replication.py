@@ -36,12 +36,15 @@ class CurrentCopier(Copier):
         entries = list(self._served.release_log.values())
         while (data := await read(self._store, release.entry_key(len(entries) + 1))) is not None:
             entries.append(data)
-        if len(entries) > len(self._served.release_log):
+        releases = _replayed(entries)
+        # A rebase may have cut the log back to an entry whose release was never copied.
+        lacks_current = releases.current and not await exists(self._mirror, release.description_key(releases.current))
+        if len(entries) > len(self._served.release_log) or lacks_current:
             try:
-                await self._copy_current(_replayed(entries))
+                await self._copy_current(releases)
             except Damaged as error:
                 return [str(error)]
-            await self._served.extend(entries)
+            await self._served.show(entries)
         return []
 
     async def _copy_current(self, releases: release.Releases) -> None:

@@ -31,14 +31,14 @@ class ServedMirror(ForwardingStore):
             entries = json.loads(await self._store.get(keys[-1]))
             self._set([entry.encode("latin-1") for entry in entries])
 
-    async def extend(self, entries: Sequence[bytes]) -> None:
-        """Saves and shows a longer release log. It is one object, because an earlier entry may make a release current that is missing."""
+    async def show(self, entries: Sequence[bytes]) -> None:
+        """Saves and shows a longer or shorter release log. It is one object, because an earlier entry may make a release current that is missing."""
         key = f"{standby.RELEASE_LOG}{len(entries):020d}"
         await first(self._store, key, json_bytes([entry.decode("latin-1") for entry in entries]))
         self._set(entries)
-        for older in await self._store.list(standby.RELEASE_LOG):
-            if older < key:
-                await self._store.delete(older)
+        for other in await self._store.list(standby.RELEASE_LOG):
+            if other != key:
+                await self._store.delete(other)
 
     def _set(self, entries: Sequence[bytes]) -> None:
         self.release_log = {release.entry_key(number): entry for number, entry in enumerate(entries, 1)}
