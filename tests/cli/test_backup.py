@@ -1,10 +1,13 @@
 """``dcnr backup`` and ``dcnr init --restore``, up to the services. Each account is a machine. ``tests/e2e/test_restore.py`` has the rest."""
 
 import asyncio
+import gzip
 import json
 import os
 import shutil
 import socket
+import subprocess
+import sys
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -20,6 +23,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.directory import Directory
+from dcnr.platform.durable import lock
 from dcnr.roles.joining import open_community, stored_charters
 from dcnr.roles.state import client_key, copy_home, joined_home, state_folder
 from dcnr.runtime.forwarding_store import ForwardingStore
@@ -133,6 +137,28 @@ def test_a_backup_of_the_copy_brings_its_takeover_and_no_governors_key(on):
         assert "never overwritten" in run("init", "--restore", "other.tar", "--yes", code=1)
 
 
+def stopped_by(number, file):
+    """Runs a backup that gets a signal when it has written everything, and returns the hidden files afterwards."""
+    program = (
+        "import signal; from dcnr.cli.main import main; from dcnr.store.backup.archive import Archive\n"
+        f"signal.signal(signal.SIGHUP, signal.SIG_DFL); Archive.verify = lambda self: signal.raise_signal(signal.{number}); main()"
+    )
+    assert subprocess.run([sys.executable, "-c", program, "backup", file], capture_output=True).returncode
+    return sorted(Path().glob(".*"))
+
+
+@pytest.mark.trial
+def test_an_interrupted_backup_leaves_no_hidden_copy():
+    keep_copy()
+    assert stopped_by("SIGHUP", "monday.tar") == []
+    (leftover,) = stopped_by("SIGKILL", "monday.tar")
+    foreign = Path(shutil.copy("charter.json", ".notes.0123abcd"))
+    with open(running := Path(shutil.copy(leftover, ".other.tar.0123abcd")), "r+b") as file:
+        lock(file.fileno(), running)
+        assert leftover.name in run("backup", "tuesday.tar")
+    assert sorted(Path().glob(".*")) == [foreign, running]
+
+
 def test_a_nightly_job_signs_no_takeover_unasked(monkeypatch):
     keep_copy()
     monkeypatch.setattr("dcnr.cli.backup._is_at_terminal", lambda: False)
@@ -222,6 +248,7 @@ def test_without_server_and_copy_nothing_is_written():
     [
         ("cut", "club.tar is cut off"),
         ("damaged", "club.tar is damaged"),
+        ("compressed", "club.tar is compressed: unpack it"),
         ("foreign takeover", "club.tar.takeover does not fit club.tar: it is of another community"),
         ("other key", "it is no takeover by the key in club.tar.server-key"),
         ("no key", "file not found: club.tar.server-key"),
@@ -241,6 +268,8 @@ def test_a_wrong_file_is_refused_by_name_and_changes_nothing(on, tmp_path, fault
                 backup.write_bytes(backup.read_bytes()[:-2000])
             case "damaged":
                 backup.write_bytes(backup.read_bytes().replace(b"192.168.1.5", b"192.168.1.6"))
+            case "compressed":
+                backup.write_bytes(gzip.compress(backup.read_bytes()))
             case "foreign takeover":
                 shutil.copy("other.tar.takeover", "club.tar.takeover")
             case "other key":

@@ -13,6 +13,7 @@ from typing import BinaryIO
 
 from dcnr.client.connect import AsyncClient
 from dcnr.config import LIMITS
+from dcnr.data.compressed import is_compressed
 from dcnr.dataservice.pacer import Pacer
 from dcnr.errors import (
     CorruptObject,
@@ -27,7 +28,7 @@ from dcnr.errors import (
 from dcnr.membership.invite import is_invite, parse_invite
 from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.ownership import leases
-from dcnr.platform.durable import replacing
+from dcnr.platform.durable import TEMPORARY, lock, open_file, remove, replacing
 from dcnr.protocol.messages import InspectStandby, Message, StandbyCopy
 from dcnr.roles.client import connect_async
 from dcnr.roles.joining import known_charters, stored_charters
@@ -35,7 +36,7 @@ from dcnr.roles.state import copy_home, joined_home, standby_home, state_folder
 from dcnr.runtime.ports import Store
 from dcnr.session.lineage import SUPERSEDED
 from dcnr.session.release import WEIGHTS
-from dcnr.store.backup.archive import Archive, Description, Progress
+from dcnr.store.backup.archive import Archive, Description, Progress, begins_as_backup
 from dcnr.store.backup.copying import WithLocalFiles, add_running_sessions, fill
 from dcnr.store.folder import FolderStore
 from dcnr.store.mirror import checking, markers
@@ -49,6 +50,7 @@ from dcnr.trust.charter import Charters
 _ATTEMPTS, _RETRY_S = 3, 1.0
 """Attempts to reach a server, and the pause between them, before it counts as gone."""
 _READ_ATTEMPTS = 30
+_MAGIC_BYTES = 8
 _STATUS_S = 4 * LIMITS.dial_timeout_s
 """Deadline of all attempts at one address."""
 
@@ -188,7 +190,9 @@ async def write(
     source: Source, path: Path, *, hub_weights: bool, tell: Callable[[str], None], progress: Progress | None = None
 ) -> Written:
     """Writes a backup under a temporary name, verifies it, and renames it. ``hub_weights``: whether it includes those of the Hub."""
+    _delete_leftovers(path.parent, tell)
     with replacing(path, durable=True) as file:
+        lock(file.fileno(), path.parent, wait=True)
         archive = Archive(file, str(path), progress)
         await archive.begin()
         revision = "" if hub_weights else await _omit(source.store, archive, tell, progress)
@@ -210,6 +214,19 @@ async def write(
         description = await archive.verify()
         findings = await checking.check(archive, None, hashes=False, skip=running)
         return Written(description=description, charters=await stored_charters(archive), findings=findings)
+
+
+def _delete_leftovers(folder: Path, tell: Callable[[str], None]) -> None:
+    """Deletes the hidden, unfinished backups that a kill or a power failure has left in a folder. A running backup locks its file."""
+    for path in filter(Path.is_file, folder.glob(TEMPORARY.format("*"))):
+        with suppress(OSError), open_file(path, "r+b") as file:
+            if not begins_as_backup(file):
+                continue
+            if lock(file.fileno(), path):
+                remove(path)
+                tell(f"{path}, which an interrupted backup had left, is deleted")
+            else:
+                tell(f"warning: {path} is an unfinished backup. Delete it, unless another backup is running")
 
 
 async def _omit(store: Store, archive: Archive, tell: Callable[[str], None], progress: Progress | None) -> str:
@@ -241,6 +258,8 @@ async def _copy(source: Source, archive: Archive) -> list[str]:
 
 async def verify(file: BinaryIO, name: str, progress: Progress | None = None) -> Verified:
     """Reads a whole backup. Raises :class:`CorruptObject` with the file's ``name``, and ``OSError``."""
+    if is_compressed(file.read(_MAGIC_BYTES)):
+        raise CorruptObject(f"{name} is compressed: unpack it first, for example with `gunzip`, and name the .tar file")
     archive = Archive(file, name, progress)
     description = await archive.verify()
     try:

@@ -33,15 +33,20 @@ _QOS_CLASS_UTILITY = 0x11
 # --- stop requests -----------------------------------------------------------------------------------------
 
 
+def _stop_signals() -> list[signal.Signals]:
+    """Returns SIGTERM, and the SIGHUP of a terminal that closes, unless ``nohup`` has started this process."""
+    return [signal.SIGTERM] if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN else [signal.SIGTERM, signal.SIGHUP]
+
+
 def on_stop(handler: Callable[[int], object], *, interrupt: bool = True) -> None:
-    """Calls ``handler`` on the main thread with the signal's number for each stop request (SIGTERM), and if ``interrupt`` for Ctrl-C."""
-    for number in (signal.SIGTERM, signal.SIGINT) if interrupt else (signal.SIGTERM,):
+    """Calls ``handler`` on the main thread with the signal's number for each stop request, and if ``interrupt`` for Ctrl-C."""
+    for number in (*_stop_signals(), signal.SIGINT) if interrupt else _stop_signals():
         signal.signal(number, lambda number, _: handler(number))
 
 
 def on_stop_in(loop: AbstractEventLoop, handler: Callable[[signal.Signals], object], *, once: bool = False) -> None:
     """Like :func:`on_stop`, as a callback of the main thread's event loop. With ``once``, a second request ends the process at once."""
-    numbers = signal.SIGTERM, signal.SIGINT
+    numbers = *_stop_signals(), signal.SIGINT
 
     def stop(number: signal.Signals) -> None:
         if once:

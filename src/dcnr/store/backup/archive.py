@@ -164,12 +164,11 @@ class Archive:
         return description
 
     def _check_format(self, file_bytes: int) -> None:
-        self._file.seek(0)
-        beginning = self._file.read(2 * _BLOCK_BYTES)
-        if not beginning.startswith(f"{_FOLDER}{_FORMAT}\0".encode()):
+        if not begins_as_backup(self._file):
             raise CorruptObject(f"{self.url} is not a backup: expected a file that `dcnr backup` has written")
-        version = beginning[_BLOCK_BYTES:].rstrip(b"\0")
-        if version.strip().isdigit() and int(version) > STORE_FORMAT and file_bytes > len(beginning):
+        self._file.seek(_BLOCK_BYTES)
+        version = self._file.read(_BLOCK_BYTES).rstrip(b"\0")
+        if version.strip().isdigit() and int(version) > STORE_FORMAT and file_bytes > 2 * _BLOCK_BYTES:
             raise CorruptObject(
                 f"{self.url} is a backup of format {int(version)}, and this version reads up to format {STORE_FORMAT}: upgrade DCNR"
             )
@@ -250,6 +249,13 @@ class Archive:
         # This method must be the last one, because its name hides the type ``list``.
         keys = (key for keys in (self._members, self.omitted) for key in keys)
         return sorted(key for key in keys if key.startswith(prefix) and key.startswith(PREFIXES))
+
+
+def begins_as_backup(file: BinaryIO) -> bool:
+    """Whether an open file has the first bytes of a backup, finished or not."""
+    first_name = f"{_FOLDER}{_FORMAT}\0".encode()
+    file.seek(0)
+    return file.read(len(first_name)) == first_name
 
 
 def _padded(size: int) -> int:
