@@ -38,13 +38,17 @@ CATALOG = {key: texts for part in PARTS.values() for key, texts in part.items()}
 
 @cache
 def server_reasons():
-    """Every text that the package assigns to a ``reason_code``, as a keyword or as a variable, and that the gateway sends."""
+    """Every text that the package assigns to a ``reason_code``, as a keyword or as a variable, and that the gateway sends.
+    The literal codes in ``Overtaken(by=...)`` count too, with the prefix that the pages give them."""
     reasons = set()
     for path in STATIC.parents[1].rglob("*.py"):
-        if "reason_code" not in (source := path.read_text("utf-8")):
+        source = path.read_text("utf-8")
+        if "reason_code" not in source and "Overtaken" not in source:
             continue
         for node in ast.walk(ast.parse(source)):
             match node:
                 case ast.keyword(arg="reason_code") | ast.Assign(targets=[ast.Name(id="reason_code")]):
                     reasons |= {part.value for part in ast.walk(node.value) if isinstance(part, ast.Constant)}
+                case ast.Call(func=ast.Name(id="Overtaken"), keywords=[ast.keyword(value=by)]):
+                    reasons |= {f"overtaken_{part.value}" for part in ast.walk(by) if isinstance(part, ast.Constant)}
     return sorted(filter(None, reasons - INTERNAL_CODES))

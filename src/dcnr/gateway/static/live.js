@@ -135,13 +135,14 @@ export async function ask(path, { method, body, signal, keyless, gateway: only }
 }
 
 // Returns the JSON reply to an idempotent request. It is repeated while the gateway or its orchestrator is away, as
-// during a restart. `gateway`: as for `ask`.
-export async function send(path, body, gateway) {
+// during a restart, unless it is to be sent `once` or its `signal` aborts. The other options are those of `ask`.
+export async function send(path, body, { once = false, ...options } = {}) {
   for (let failures = 0; ; failures++) {
     try {
-      return await (await ask(path, { body, gateway })).json();
+      return await (await ask(path, { body, ...options })).json();
     } catch (error) {
-      if (!isOutage(error) || failures === RETRIES || (error.lost && gateway !== undefined)) throw error;
+      if (once || options.signal?.aborted || !isOutage(error) || failures === RETRIES) throw error;
+      if (error.lost && options.gateway !== undefined) throw error;
       await pause(failures);
     }
   }
@@ -166,7 +167,8 @@ export const streamed = (path, options, read) =>
     readAtAnyGateway(path, { ...options, signal }, (response) => read(Object.assign(response, { onData }))),
   );
 
-// Returns a function that runs `work` unless that is running already, and its state: `busy` and `error`.
+// Returns a function that runs `work` unless that is running already, and its state: `busy` and `error`. It is for work
+// that changes nothing on the server: writes go through `actions.js`.
 export function useAction(work) {
   const [state, setState] = useState({ busy: false });
   const running = useRef(false);

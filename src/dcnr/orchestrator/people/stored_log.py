@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
+from typing import Any
 
 from dcnr.errors import Unavailable
 from dcnr.flow import Asked, Flow
@@ -22,6 +23,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.labels import discard_label, read_label, store_label
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.people import labels
+from dcnr.people.actions import Decision, outcome_of
 from dcnr.people.log import SNAPSHOT_FORMAT, SNAPSHOTS, Entry, LogState
 
 _WAITING_MOST = 256
@@ -86,15 +88,20 @@ class StoredLog[S: LogState]:
     async def commit(self, decide: Callable[[S], Entry | None]) -> S:
         """Appends the entry that ``decide`` returns, if any, and decides again if another orchestrator was faster. Raises its errors.
         A personal text in the entry is stored as a label."""
+        await self.act(decide)
+        return self.state
+
+    async def act(self, decide: Callable[[S], Decision]) -> dict[str, Any]:
+        """Like :meth:`commit`, for a person's action. Returns the :func:`~dcnr.people.actions.outcome_of` the decision that has counted."""
         await self._lock()
         try:
             await self._catch_up()
-            while (entry := decide(self.state)) is not None and not await self._append(entry):
+            while isinstance(decision := decide(self.state), dict) and not await self._append(decision):
                 await self._catch_up()
             await self._read_labels()
         finally:
             self._unlock()
-        return self.state
+        return outcome_of(decision)
 
     async def _append(self, entry: Entry) -> bool:
         """Returns whether the entry directly follows the state from which it was decided. Otherwise it is not logged."""

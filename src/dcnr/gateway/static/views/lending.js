@@ -1,5 +1,6 @@
 // Lending a computer: the command that joins as a member's own machine, her machines, and those proposed to her.
 
+import { Confirm } from "../dialogs.js";
 import { Failure } from "../failures.js";
 import { send, useAction } from "../live.js";
 import { copy } from "../markdown.js";
@@ -9,7 +10,7 @@ import { linkAddress, newNonce } from "../secret-link.js";
 import { Waits } from "../standbys.js";
 import { t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
-import { Confirm, useLoaded } from "./organize/parts.js";
+import { useLoaded } from "./organize/parts.js";
 
 const ID_DIGITS = 12;
 const SYSTEMS = { posix: t("lending.posix"), windows: t("lending.windows"), installed: t("lending.installed") };

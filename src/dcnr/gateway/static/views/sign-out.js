@@ -1,13 +1,13 @@
 // Signing out, which first offers the export of the conversations, because it deletes them.
 
 import { conversationsOf, othersConversations } from "../conversations.js";
+import { Confirm } from "../dialogs.js";
 import { Failure } from "../failures.js";
 import { signOut } from "../key-cookie.js";
 import { useAction } from "../live.js";
 import { t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
 import { download } from "./chats.js";
-import { Confirm } from "./organize/parts.js";
 
 function Question({ me, onClose }) {
   const [chats, others] = [conversationsOf(me), othersConversations(me)];

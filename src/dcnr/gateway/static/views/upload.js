@@ -1,6 +1,7 @@
 // The upload of a document by a member or an organizer, and the question whether it replaces another one.
 
 import { DocumentChanges } from "../comparison.js";
+import { Confirm } from "../dialogs.js";
 import { Details, Failure } from "../failures.js";
 import { ask, useAction } from "../live.js";
 import { Card } from "../parts.js";
@@ -8,7 +9,6 @@ import { Corrections, checkSize, keptBy, statusOf } from "../submissions.js";
 import { rich, t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
 import { bytes } from "../words.js";
-import { Confirm } from "./organize/parts.js";
 
 const Audience = ({ trustedOnly }) => html`
   <ul class="audience">

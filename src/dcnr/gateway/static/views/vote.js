@@ -100,9 +100,11 @@ function Ballot({ me, tally, onTally }) {
   );
   const [cast, casting] = useAction(async (pick) => {
     // Only the gateway that has drawn the pair knows which answer is the candidate's.
-    const counted = await send("api/v1/vote/ballot", { receipt: pair.receipt, pick }, pair.gateway).catch((error) => {
-      throw error.lost ? failure("pair_lost") : error;
-    });
+    const counted = await send("api/v1/vote/ballot", { receipt: pair.receipt, pick }, { gateway: pair.gateway }).catch(
+      (error) => {
+        throw error.lost ? failure("pair_lost") : error;
+      },
+    );
     storage.set(picksItem(me, tally), { ...picksOf(me, tally), [pair.receipt]: pick });
     if (pair.typed) setQuestion();
     setPair(null);

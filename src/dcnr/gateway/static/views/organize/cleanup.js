@@ -1,12 +1,13 @@
 // Frees space on the server: shows what no version of the model needs, and then deletes exactly that.
 
+import { Confirm } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
 import { useAction } from "../../live.js";
 import { Card } from "../../parts.js";
 import { t } from "../../texts.js";
 import { html, useState } from "../../vendor/htm-preact.js";
 import { bytes } from "../../words.js";
-import { Confirm, organize } from "./parts.js";
+import { organize } from "./parts.js";
 
 const KINDS = {
   session: "cleanup.session",

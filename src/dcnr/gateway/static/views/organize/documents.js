@@ -1,5 +1,6 @@
 // The organizers' section for adding, replacing, dating and removing documents, unanswered questions, and moderation.
 
+import { Confirm } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
 import { send, useAction } from "../../live.js";
 import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
@@ -9,7 +10,7 @@ import { html, useEffect, useRef, useState } from "../../vendor/htm-preact.js";
 import { Listed } from "../documents.js";
 import { Moderation } from "../moderation.js";
 import { Upload, Uploaded, useUpload } from "../upload.js";
-import { Confirm, organize, useLoaded } from "./parts.js";
+import { organize, useLoaded } from "./parts.js";
 
 const DOCUMENTS_AT_ONCE = 10;
 const NAMED_CORRECTIONS = 3;

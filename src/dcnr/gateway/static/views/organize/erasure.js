@@ -1,5 +1,6 @@
 // The organizers' section for erasure: members' requests, the plan of an erasure, and what remains after it.
 
+import { Dialog } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
 import { useAction } from "../../live.js";
 import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
@@ -7,7 +8,7 @@ import { Corrections } from "../../submissions.js";
 import { t } from "../../texts.js";
 import { html, useState } from "../../vendor/htm-preact.js";
 import { dayAndTime } from "../../words.js";
-import { Dialog, organize, useLoaded } from "./parts.js";
+import { organize, useLoaded } from "./parts.js";
 
 const PEOPLE_AT_ONCE = 20;
 const OBSTACLES = {

@@ -1,12 +1,13 @@
 // The organizers' list of guests' machines, each of which they can propose to a member.
 
+import { Dialog } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
 import { useAction } from "../../live.js";
 import { Asked, Card, Search, useSome } from "../../parts.js";
 import { t } from "../../texts.js";
 import { html, useState } from "../../vendor/htm-preact.js";
 import { Machine } from "../lending.js";
-import { Dialog, organize, useLoaded } from "./parts.js";
+import { organize, useLoaded } from "./parts.js";
 
 const AT_ONCE = 8;
 

@@ -1,12 +1,13 @@
 // The organizers' list of join links, and the dialogs that make, show and revoke one.
 
 import { WarningNote } from "../../accepting.js";
+import { Confirm, Dialog } from "../../dialogs.js";
 import { Card, Empty, useSome } from "../../parts.js";
 import { linkAddress, newNonce, SecretLink } from "../../secret-link.js";
 import { t } from "../../texts.js";
 import { html, useRef, useState } from "../../vendor/htm-preact.js";
 import { dayAndTime } from "../../words.js";
-import { Confirm, Dialog, organize } from "./parts.js";
+import { organize } from "./parts.js";
 
 const [USES, USES_MOST] = [50, 1000];
 const [DAYS, DAYS_MOST] = [7, 365];

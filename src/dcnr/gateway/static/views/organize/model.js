@@ -1,5 +1,6 @@
 // The organizers' section for the model: train on the approved examples, end the vote, promote its winner, roll back.
 
+import { Confirm } from "../../dialogs.js";
 import { Details, Failure, failure } from "../../failures.js";
 import { useAction } from "../../live.js";
 import { Asked, Card, Facts } from "../../parts.js";
@@ -7,7 +8,7 @@ import { newNonce } from "../../secret-link.js";
 import { locale, t } from "../../texts.js";
 import { html, useEffect, useRef, useState } from "../../vendor/htm-preact.js";
 import { OUTCOMES } from "../vote.js";
-import { Confirm, organize, useLoaded } from "./parts.js";
+import { organize, useLoaded } from "./parts.js";
 
 // From so many examples on, some are held out as test questions for the vote.
 const ENOUGH_EXAMPLES = 20;

@@ -1,5 +1,6 @@
 // The organizers' section for people: confirming newcomers, renewing a lost link, removing somebody, and join links.
 
+import { Confirm } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
 import { useAction } from "../../live.js";
 import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
@@ -8,7 +9,7 @@ import { t } from "../../texts.js";
 import { html, useState } from "../../vendor/htm-preact.js";
 import { dayAndTime } from "../../words.js";
 import { JoinLinks, NewLink } from "./links.js";
-import { Confirm, organize, useLoaded } from "./parts.js";
+import { organize, useLoaded } from "./parts.js";
 
 const PEOPLE_AT_ONCE = 20;
 
