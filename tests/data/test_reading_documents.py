@@ -44,6 +44,10 @@ def parts(name, data):
 )
 def test_text_in_usual_encodings_is_read_alike(text, older):
     for encoding in (*UNICODE, older):
+        if text in (CHINESE, JAPANESE) and encoding in ("utf-16-le", "utf-16-be"):  # Only a byte order mark shows it.
+            with pytest.raises(InvalidData, match="save it as UTF-8"):
+                extract("a.txt", text.encode(encoding))
+            continue
         for ending in ("\n", "\r\n", "\r"):
             assert parts("NOTES.TXT", text.replace("\n", ending).encode(encoding)) == [("", 0, text)], encoding
     assert "guessed" in extract("a.txt", text.encode(older))[0]

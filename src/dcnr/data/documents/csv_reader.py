@@ -6,11 +6,11 @@ import csv
 import io
 from itertools import islice
 
-from dcnr.data.documents.decoding import decoded
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.sheets import Sheet, extracted
 from dcnr.data.documents.tables import Cell
 from dcnr.data.tables.dialect import LINES, SEPARATOR_LINE, likely_separator, rows_of
+from dcnr.decoding import decoded
 
 
 def read_csv(data: bytes) -> Extracted:

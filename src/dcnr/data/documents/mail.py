@@ -7,17 +7,15 @@ from collections.abc import Iterator
 from email import message_from_bytes, policy
 from email.message import Message
 
-from dcnr.data.documents.decoding import decoded
 from dcnr.data.documents.doubts import LEFT_OUT, joined_note
 from dcnr.data.documents.markup import read_html, read_text
 from dcnr.data.documents.passages import Block, Extracted
+from dcnr.decoding import decoded
 from dcnr.errors import InvalidData
 
 _HEADER = re.compile(rb"(?:From .*\n)?(?:[!-9;-~]+:.*\n(?:[ \t].*\n)*+)++")
 _READERS = {"text/html": read_html, "text/plain": read_text}
 _ENCRYPTED = "multipart/encrypted", "application/pkcs7-mime", "application/x-pkcs7-mime"
-_DOUBTFUL_CHARSETS = "us-ascii", "iso-8859-1"
-"""Mail programs also declare these for text in UTF-8 or Windows-1252."""
 _SIGNATURE_LINE = "-- "
 
 
@@ -63,12 +61,9 @@ def _shown_parts(message: Message) -> Iterator[Message]:
 
 def _text(part: Message) -> tuple[str, str]:
     """Returns the text of a part, and a note if its encoding is a guess."""
-    data, charset = part.get_payload(decode=True), part.get_content_charset("us-ascii")
+    data = part.get_payload(decode=True)
     assert isinstance(data, bytes)
-    try:
-        text, note = data.decode("utf-8" if charset in _DOUBTFUL_CHARSETS else charset), ""
-    except (UnicodeError, LookupError):
-        text, note = decoded(data, {"iso-8859-1": "cp1252", "gb2312": "gb18030"}.get(charset, ""))
+    text, note = decoded(data, part.get_content_charset(""))
     if str(part.get_param("format")).lower() == "flowed":
         text = _unflowed(text, deletes_space=str(part.get_param("delsp")).lower() == "yes")
     return text, note

@@ -11,11 +11,11 @@ from lxml import etree
 from markdown_it import MarkdownIt
 
 from dcnr.data.documents.aligned import aligned_table, column_doubt
-from dcnr.data.documents.decoding import decoded
 from dcnr.data.documents.doubts import joined_note
 from dcnr.data.documents.lists import with_typed_lists
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.rendering import render
+from dcnr.decoding import decoded
 from dcnr.documents.content.passages import DOCUMENT_BYTES
 from dcnr.errors import InvalidData
 
@@ -85,8 +85,7 @@ def _title_and_date(front_matter: re.Match[str]) -> str:
 
 def read_html(data: bytes) -> Extracted:
     declared = re.search(rb"""(?:charset|encoding)=["']?([\w-]+)""", data[:_CHARSET_BYTES], re.IGNORECASE)
-    name = declared[1].decode().lower() if declared else ""
-    return _of_html(*decoded(data, {"iso-8859-1": "cp1252", "gb2312": "gb18030"}.get(name, name)))  # As browsers do.
+    return _of_html(*decoded(data, declared[1].decode() if declared else ""))
 
 
 def _of_html(text: str, note: str) -> Extracted:

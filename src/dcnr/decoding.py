@@ -1,0 +1,154 @@
+"""Turns the bytes of users' files into text: documents, mail, tables, examples, model files and settings alike."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from collections.abc import Iterable
+from itertools import chain
+
+from dcnr.errors import InvalidData
+
+UTF8 = "utf-8"
+SAMPLE_BYTES = 200_000
+"""Bytes from which the detector guesses an encoding. More do not improve its guess."""
+_BYTE_ORDER_MARKS = {
+    codecs.BOM_UTF8: UTF8,
+    # UTF-32 comes first, because its mark begins with that of UTF-16.
+    codecs.BOM_UTF32_LE: "utf-32",
+    codecs.BOM_UTF32_BE: "utf-32",
+    codecs.BOM_UTF16_LE: "utf-16",
+    codecs.BOM_UTF16_BE: "utf-16",
+}
+_WIDE = ("utf-16", "utf-32")
+_SUPERSETS = {"gbk": "gb18030", "euc_jp": "euc_jis_2004"}
+"""Python's codecs that lack characters which browsers read, with the codecs that have them."""
+_DOUBLE_BYTE = ("gb18030", "big5hkscs", "cp932", "cp949", "euc_jis_2004")
+_CHANCE_CHARACTERS = 4
+"""Up to this many characters of a double-byte encoding are valid UTF-8 by chance often enough to trust the label."""
+_CHARACTERS_PER_NUL = 30
+"""A decoded file with more than one NUL in this many characters is binary."""
+_CONTROL = re.compile(rb"[\x00-\x08\x0e-\x1a\x1c-\x1f]")
+_JIS_RUN = re.compile(rb"\x1b(\$[@B]|\([BJI])([^\x1b]*)")
+
+
+def encoding_of(blocks: Iterable[bytes], label: str = "") -> str:
+    """Returns the Python codec of a file, whose ``blocks`` are read once, in bounded memory.
+
+    A byte order mark decides, then valid UTF-8, then the ``label`` that the file declares, then the detector. Damaged
+    UTF-8 and binary data count as UTF-8, so that decoding them fails at the first invalid byte.
+    """
+    blocks = iter(blocks)
+    start = next(blocks, b"")
+    for mark, encoding in _BYTE_ORDER_MARKS.items():
+        if start.startswith(mark):
+            return encoding
+    # UTF-16 of most alphabets is also valid UTF-8, full of control characters.
+    if has_control(start[:SAMPLE_BYTES]) and (encoding := _detected(start)).startswith(_WIDE):
+        return encoding
+    characters, invalid_bytes, sample = _scan(chain([start], blocks))
+    declared = _codec_of(label)
+    if characters and characters >= invalid_bytes:
+        return declared if declared in _DOUBLE_BYTE and characters <= _CHANCE_CHARACTERS else UTF8
+    if not invalid_bytes:  # ASCII, which only a 7-bit encoding reads differently.
+        return UTF8 if declared.startswith(_WIDE) else declared
+    return _detected(sample) if declared == UTF8 else declared
+
+
+def decoded(data: bytes, label: str = "", errors: str = "strict") -> tuple[str, str]:
+    """Returns a file's text, and a note if its encoding is a guess or if bytes were replaced.
+
+    Raises :class:`InvalidData` for damaged text and binary data. With a ``label`` or with ``errors="replace"``, invalid
+    bytes become U+FFFD instead, as in browsers.
+    """
+    encoding = encoding_of([data], label)
+    note = guess_note(encoding) if encoding != _codec_of(label) else ""
+    if encoding == "iso2022_jp":
+        data, encoding = _JIS_RUN.sub(_as_euc, data), _SUPERSETS["euc_jp"]
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError as error:
+        if errors == "strict" and not label:
+            line = data[: error.start].decode(encoding, "replace").count("\n") + 1
+            raise InvalidData(f"line {line}: {undecodable(error)}", reason_code="file_encoding") from error
+        text, note = (
+            data.decode(encoding, "replace"),
+            f"some of its bytes are not {encoding.upper()}, and were replaced",
+        )
+    if errors == "strict" and text.count("\0") > len(text) / _CHARACTERS_PER_NUL:
+        raise InvalidData("it is no text, or its encoding is unknown: save it as UTF-8", reason_code="file_encoding")
+    return text.removeprefix("\ufeff"), note
+
+
+def guess_note(encoding: str) -> str:
+    """Returns the note for a file without a label that was read in ``encoding``; '' for the forms of Unicode."""
+    return "" if encoding.startswith("utf") else f"its encoding was guessed as {encoding}"
+
+
+def undecodable(error: UnicodeDecodeError) -> str:
+    """Returns the message, with advice, for bytes that are invalid in the encoding of their file."""
+    return (
+        f"found the byte {error.object[error.start]:#04x}, which is invalid in the file's encoding. The file is "
+        "damaged, mixes encodings, or is no text: save it as UTF-8"
+    )
+
+
+def has_control(data: bytes) -> bool:
+    """Whether there are control characters that text does not have in any encoding of single bytes."""
+    return _CONTROL.search(data) is not None
+
+
+def _scan(blocks: Iterable[bytes]) -> tuple[int, int, bytes]:
+    """Reads a file as UTF-8. Returns the numbers of its non-ASCII characters and of its invalid bytes, and a sample.
+
+    The sample has only lines that are not ASCII, however far apart they are, because the others fit every encoding.
+    """
+    decoder = codecs.getincrementaldecoder(UTF8)("ignore")
+    characters = invalid_bytes = 0
+    sample = bytearray()
+    for block in blocks:
+        text = decoder.decode(block)
+        characters += len(text) - len(text.encode("ascii", "ignore"))
+        invalid_bytes += len(block) - len(text.encode())
+        if invalid_bytes and len(sample) < SAMPLE_BYTES:
+            sample += b"".join(line for line in block.splitlines(keepends=True) if not line.isascii())
+    return characters, invalid_bytes, bytes(sample)
+
+
+def _detected(sample: bytes) -> str:
+    import chardet  # It takes longer to import than most files take to read.
+
+    guess = chardet.detect(
+        sample,
+        # The code pages of DOS, classic Mac OS and ISO 8859 would win against Windows-1252 in many short files.
+        encoding_era=chardet.EncodingEra.MODERN_WEB,
+        max_bytes=SAMPLE_BYTES,
+        prefer_superset=True,
+        compat_names=False,
+        no_match_encoding=None,
+    )
+    return guess["encoding"] or UTF8
+
+
+def _codec_of(label: str) -> str:
+    """Returns the codec for a charset label as browsers read it, or else as Python does; UTF-8 if neither knows it."""
+    if not label:
+        return UTF8
+    import webencodings
+
+    try:
+        web = webencodings.lookup(label)
+        if web and web.name not in ("replacement", "x-user-defined"):
+            return _SUPERSETS.get(web.codec_info.name, web.codec_info.name)
+        b"text".decode(label, "replace")  # Mail has encodings that browsers refuse, such as UTF-7.
+    except (LookupError, ValueError):
+        return UTF8
+    return codecs.lookup(label).name
+
+
+def _as_euc(run: re.Match[bytes]) -> bytes:
+    """Rewrites a run of ISO-2022-JP as EUC-JP, because Python's codec lacks the symbols of Windows, such as ① and ㈱."""
+    if run[1] in (b"(B", b"(J"):
+        return run[2]
+    prefix = b"\x8e" if run[1] == b"(I" else b""  # Half-width katakana.
+    return re.sub(rb"[!-~]", lambda byte: prefix + bytes([byte[0][0] | 0x80]), run[2])
