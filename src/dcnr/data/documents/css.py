@@ -12,6 +12,8 @@ import cssselect2
 import tinycss2
 from lxml.etree import _Element as Element
 
+from dcnr.data.documents.indentation import characters
+
 Style = dict[str, str]
 """Values by property. Those of a pseudo-element have its name as a prefix: "before:content"."""
 
@@ -24,12 +26,22 @@ sup { vertical-align: super !important }  sub { vertical-align: sub !important }
 input[type=checkbox], input[type=radio] { opacity: 1 !important; left: 0 !important }  x-box { background: unknown }
 b, strong { font-weight: bold }  pre, textarea { white-space: pre }  ol { list-style: decimal }  ul { list-style: disc }
 q::before, q::after { content: '"' }  rt::before { content: "(" }  rt::after { content: ")" }
+p[x-depth] { white-space: break-spaces }  table { text-align: left !important }
 """
 """A browser's own style sheet. A rule is important if pages reset it only to draw the same meaning in another way."""
 OFFSETS = "left", "top", "text-indent"
 GAPS = "margin", "margin-left", "margin-right", "padding", "padding-left", "padding-right"
 _COLORS = "color", "background"
-_INHERITED = {*_COLORS, "visibility", "font-family", "font-size", "font-weight", "white-space", "list-style"}
+_INHERITED = {
+    *_COLORS,
+    "visibility",
+    "font-family",
+    "font-size",
+    "font-weight",
+    "white-space",
+    "list-style",
+    "text-align",
+}
 """A background counts as inherited, because it shows through."""
 _PROPERTIES = {
     *_INHERITED,
@@ -45,6 +57,7 @@ _PROPERTIES = {
 _SHORTHANDS = {"text-decoration-line": "text-decoration", "list-style-type": "list-style", "font": "font-size"}
 _SHORTHANDS |= {"background-color": "background", "background-image": "background"}
 _ATTRIBUTES = {"face": "font-family", "type": "list-style", "color": "color", "bgcolor": "background"}
+_ATTRIBUTES |= {"align": "text-align"}
 """The property that an attribute sets."""
 _WIDE_SCREEN = re.compile(r"(?:only|all|screen|and|\(min-width:[^)]*\)|\s)*", re.IGNORECASE)
 
@@ -69,6 +82,17 @@ def computed_styles(root: Element) -> dict[Element, Style]:
         cascade.sort(key=lambda one: one[0])
         styles[element] = style | {name: value for _, name, value in cascade if value != "inherit"}
     return styles
+
+
+def own_indent(style: Style) -> float:
+    """Returns by how many characters an element indents its first line. A box with equal room on both sides does not."""
+    indent = characters(style.get("text-indent"))
+    for name in ("margin", "padding"):
+        sides = style.get(name, "").split() or [""]
+        right = sides[:2][-1]
+        left = sides[3] if sides[3:] else right
+        indent += max(0, characters(style.get(f"{name}-left", left)) - characters(style.get(f"{name}-right", right)))
+    return indent
 
 
 def _applies(media: str) -> bool:

@@ -6,6 +6,8 @@ import re
 from collections.abc import Iterable, Iterator
 from itertools import groupby, pairwise
 
+from dcnr.data.documents.indentation import SLACK_CHARACTERS, typed_indent
+from dcnr.data.documents.indented_lists import indented_lists
 from dcnr.data.documents.passages import Block
 from dcnr.data.documents.typography import BULLET
 
@@ -17,17 +19,12 @@ _NUMBER = r"\(?(?:\d{1,3}|[a-zA-Z]|[ivx]{2,4})\)|(?:\d{1,3}|[a-z]|[ivx]{2,4})\."
 _SIGN = r"\[[ xX]\]|[+☐☑☒✓✔✗✘]"
 """A marker that has a meaning, and is kept."""
 MARKER = re.compile(rf"(?:(?P<bullet>{_BULLET})|(?:(?P<number>{_NUMBER})|{_SIGN})\s+)(?=\S)")
-_INNER_MARKER = re.compile(r"(?P<bullet>o\s+(?=[A-Z\d]))|(?P<number>\d\d?(?:\.\d\d?)+)\.?\s")
+_INNER_MARKER = re.compile(r"(?P<bullet>o(?:\s+(?=[A-Z\d])|\s{2,}))|(?P<number>\d\d?(?:\.\d\d?)+)\.?\s")
 """A marker that only counts inside a list. Elsewhere it is rather a word, a time or an amount."""
-_SLACK_CHARACTERS = 1.5
-"""Indentations that differ by less are the same, as those of numbers that are aligned on the right."""
 _STEP_CHARACTERS = 16
 """Text that begins farther to the right of a marker is centered, or in another column."""
 _WRAPPED_CHARACTERS = 60
 """Least width at which text is wrapped."""
-
-Indented = tuple[Block, float]
-"""A paragraph, and its indentation in characters."""
 
 
 class Nesting:
@@ -38,9 +35,9 @@ class Nesting:
 
     def item(self, indent: float, kind: str) -> int:
         """Opens an item and returns its depth, from 1. Below a number, a new kind of marker nests even if it is not indented."""
-        self._close(indent, indent + _SLACK_CHARACTERS)
+        self._close(indent, indent + SLACK_CHARACTERS)
         for at, (open_indent, open_kind) in enumerate(self._open):
-            if open_indent > indent - _SLACK_CHARACTERS and open_kind in (kind, BULLET):
+            if open_indent > indent - SLACK_CHARACTERS and open_kind in (kind, BULLET):
                 del self._open[at:]
                 break
         self._open.append((indent, kind))
@@ -48,7 +45,7 @@ class Nesting:
 
     def paragraph(self, indent: float) -> int:
         """Returns the depth of the item to which a paragraph without a marker belongs; 0 if it ends the list."""
-        self._close(indent, indent - _SLACK_CHARACTERS)
+        self._close(indent, indent - SLACK_CHARACTERS)
         return len(self._open)
 
     def _close(self, indent: float, limit: float) -> None:
@@ -56,18 +53,18 @@ class Nesting:
             self._open.pop()
 
 
-def _split_at_items(block: Block, *, is_monospaced: bool) -> list[Indented]:
-    """Divides a paragraph whose lines are the items of a list. Only in monospaced text do leading spaces count."""
+def _split_at_items(block: Block) -> list[Block]:
+    """Divides a paragraph whose lines are the items of a list."""
     lines = block.text.strip("\n").expandtabs().split("\n")
-    indents = [len(line) - len(line.lstrip()) if is_monospaced else 0 for line in lines]
+    indents = list(map(typed_indent, lines))
     starts = [number for number, line in enumerate(lines) if MARKER.match(line.lstrip())]
     if len(starts) <= 1 or not _may_be_typed_item(block):
-        return [(block, indents[0])]
+        return [block]
     starts = sorted([*starts, *_prose_starts(lines, indents, starts)])
     pieces = []
     for start, end in zip([0, *starts], [*starts, len(lines)], strict=True):
         if start < end:
-            pieces.append((block._replace(text="\n".join(lines[start:end])), float(indents[start])))
+            pieces.append(block._replace(text="\n".join(lines[start:end])))
     return pieces
 
 
@@ -96,12 +93,12 @@ def _kind(item: str) -> str:
     return re.sub(r"[a-z]+", "a", re.sub(r"\d+", "1", number.lower())) if number else BULLET
 
 
-def typed_lists(paragraphs: Iterable[Indented]) -> list[Block]:
+def typed_lists(paragraphs: Iterable[Block]) -> list[Block]:
     """Marks the paragraphs that begin with a typed marker as items, and those that are indented below them as their parts."""
     nesting = Nesting()
     pairs: list[tuple[Block, Block]] = []
-    for block, indent in paragraphs:
-        text = block.text.lstrip()
+    for block in paragraphs:
+        text, indent = block.text.lstrip(), block.indent + typed_indent(block.text)
         marker = MARKER.match(text) or (_INNER_MARKER.match(text) if pairs and pairs[-1][1].depth else None)
         if not _may_be_typed_item(block):
             nesting, listed = Nesting(), block
@@ -118,15 +115,12 @@ def typed_lists(paragraphs: Iterable[Indented]) -> list[Block]:
         # A single number or dash is rather a date, a heading or a signature.
         is_list = sum(listed.begins_item for _, listed in run) > 1 or GLYPH_BULLET.match(run[0][0].text.lstrip())
         blocks += [listed if is_list else block for block, listed in run]
-    return blocks
+    return indented_lists(blocks)
 
 
-def with_typed_lists(blocks: Iterable[Block], *, is_monospaced: bool) -> list[Block]:
+def with_typed_lists(blocks: Iterable[Block]) -> list[Block]:
     """Marks the lists that are typed in the lines of ``blocks``."""
-    pieces: list[Indented] = []
-    for block in blocks:
-        pieces += _split_at_items(block, is_monospaced=is_monospaced)
-    return typed_lists(pieces)
+    return typed_lists(piece for block in blocks for piece in _split_at_items(block))
 
 
 def _may_be_typed_item(block: Block) -> bool:

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import html
 import re
+from itertools import pairwise
 
 from docutils.core import publish_parts
 from docutils.utils import Reporter, SystemMessage
 from lxml import etree
 from markdown_it import MarkdownIt
+from markdown_it.token import Token
 
 from dcnr.data.documents.aligned import aligned_table, column_doubt
 from dcnr.data.documents.doubts import joined_note
+from dcnr.data.documents.indentation import typed_indent
 from dcnr.data.documents.lists import with_typed_lists
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.rendering import render
+from dcnr.data.documents.word_html import restore_lists
 from dcnr.decoding import decoded
 from dcnr.documents.content.passages import DOCUMENT_BYTES
 from dcnr.errors import InvalidData
@@ -42,7 +46,7 @@ def read_text(data: bytes) -> Extracted:
     for paragraph in paragraphs:
         blocks += aligned_table(paragraph, doubts=doubts) or [Block(paragraph)]
     note = joined_note([*doubts, *(column_doubt(block.text) for block in blocks)])
-    return Extracted(with_typed_lists(blocks, is_monospaced=True), note=note)
+    return Extracted(with_typed_lists(blocks), note=note)
 
 
 def read_rst(data: bytes) -> Extracted:
@@ -72,7 +76,17 @@ def read_markdown(data: bytes) -> Extracted:
     for token in (child for one in tokens for child in one.children or ()):
         if token.type == "html_inline" and _RAW_TEXT_TAG.match(token.content):
             token.content = html.escape(token.content)
+    _indent_rows(tokens, re.split(r"\r\n?|\n", text))
     return _of_html(parser.renderer.render(tokens, parser.options, {}), note)
+
+
+def _indent_rows(tokens: list[Token], lines: list[str]) -> None:
+    """Keeps the spaces before the first cell of a table's row, which Markdown drops, unless they align the column."""
+    for row, cell in pairwise(tokens):
+        if row.type == "tr_open" and row.map and cell.attrGet("style") in (None, "text-align:left"):
+            line = lines[row.map[0]].lstrip("> ")
+            if line.startswith("|"):
+                cell.attrSet("style", f"text-indent: {typed_indent(line[1:])}ch")
 
 
 def _title_and_date(front_matter: re.Match[str]) -> str:
@@ -97,6 +111,7 @@ def _of_html(text: str, note: str) -> Extracted:
     for form in root.xpath("(//tbody|//tr)/form"):  # It would separate rows or cells from their table.
         form.tag = "x-wrapper"
     etree.strip_tags(root, "x-wrapper")
+    restore_lists(root)
     for path, kind in {"//link[@rel='stylesheet']": "linked style sheets", "//embed": "embedded files"}.items():
         if root.xpath(path):
             etree.SubElement(root, "x-unread").text = kind

@@ -12,7 +12,7 @@ from dcnr.data.documents import sheets
 from dcnr.data.documents.cell_colors import Paint
 from dcnr.data.documents.doubts import cell_color
 from dcnr.data.documents.number_formats import SIGN
-from dcnr.data.documents.odt import Translator, is_struck
+from dcnr.data.documents.odt import Translator, first_line_indent, is_struck
 from dcnr.data.documents.office import Package, Properties, tree, value
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.rendering import render
@@ -66,7 +66,7 @@ class _Spreadsheet:
 
     def _sheet(self, table: Element) -> sheets.Sheet:
         sheet = sheets.Sheet(name=table.get("name", ""))
-        for one in table.iter("annotation", "frame", "custom-shape", "rect", "control"):
+        for one in table.iter("annotation", "frame", "custom-shape", "rect", "ellipse", "control", "connector", "line"):
             self._doubts.add(sheets.COMMENTS if one.tag == "annotation" else sheets.DRAWINGS)
         column_styles: dict[int, str] = {}
         for element, columns in _positions(table.iter("table-column"), "columns"):
@@ -112,7 +112,7 @@ class _Spreadsheet:
             text = f"-{text}"  # Only the color shows the sign.
         rows, columns = (max(1, integer(element.get(f"number-{axis}-spanned"))) for axis in _LIMITS)
         color = cell_color(style.get("fill", ""), style.get("color", ""))
-        return Cell(text, rows, columns, style.get("font-weight") == "bold", color)
+        return Cell(text, rows, columns, style.get("font-weight") == "bold", color, first_line_indent(style))
 
     def _text(self, html: str) -> str:
         if plain := _PLAIN.fullmatch(html):  # Rendering every cell would take many times as long.

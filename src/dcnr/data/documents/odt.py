@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from functools import cache
 from html import escape
 
 from lxml.etree import _Element as Element
 
+from dcnr.data.documents.diagrams import ARROW
 from dcnr.data.documents.doubts import is_colored, is_white
 from dcnr.data.documents.equations import linear
+from dcnr.data.documents.indentation import characters
 from dcnr.data.documents.lists import Nesting
 from dcnr.data.documents.office import (
     PAGE_NUMBER,
@@ -31,7 +32,7 @@ from dcnr.data.documents.typography import BULLET, TICKED, UNTICKED, advance, bu
 
 _FIXED = {
     **UNREAD,
-    **{"s": " ", "tab": "<x-tab/>", "line-break": "<br/>"},
+    **{"tab": "<x-tab/>", "line-break": "<br/>"},
     **dict.fromkeys(("tracked-changes", "forms", "note-citation", "number", "placeholder", "script"), ""),
     **dict.fromkeys(("covered-table-cell", "index-title-template", "desc", "binary-data"), ""),
 }
@@ -39,8 +40,9 @@ _FIXED = {
 _TAGS = {"table": "table", "table-header-rows": "thead", "note-body": "x-footnote", "ruby-text": "rt"}
 _TAGS |= dict.fromkeys(("text-box", "custom-shape", "rect", "ellipse"), "x-box")
 _FAMILIES = {"p": "paragraph", "h": "paragraph", "span": "text", "a": "text"}
+_LAYOUT = "margin-left", "text-indent", "text-align", "marker-start", "marker-end"
 _RISES = {"super": 1, "sub": -1}
-_CHARACTERS_PER_UNIT = {"in": 14.4, "cm": 5.67, "mm": 0.567, "pt": 0.2}
+_SPACES_MOST = 100
 _HANGING_CHARACTERS = 3.6
 """The usual distance by which a marker stands before its text."""
 
@@ -99,10 +101,14 @@ class Translator:
         content += "".join([self.html(child, style) + self._text(child.tail, style) for child in element])
         if _is_hidden(element):
             return f'<span hidden="">{content}</span>'
+        if self._is_arrow(element):
+            return f"{ARROW}<x-box>{content}</x-box>"
         match tag:
             case "p" | "h":
                 level = 1 + integer(element.get("outline-level"), 1) if tag == "h" else int("is-title" in style)
-                return paragraph(content, level, *self._place(element, style))
+                return paragraph(content, level, *self._place(element, style), first_line_indent(style))
+            case "s":
+                return " " * min(integer(element.get("c"), 1), _SPACES_MOST)
             case "table-row":
                 return _repeated(
                     f"<tr>{content}</tr>", element.get("number-rows-repeated") if value(element, ".") else ""
@@ -122,6 +128,15 @@ class Translator:
                 return PAGE_NUMBER + content
         return f"<{_TAGS[tag]}>{content}</{_TAGS[tag]}>" if tag in _TAGS else content
 
+    def _is_arrow(self, element: Element) -> bool:
+        """Whether an element is a connector, a line with an arrowhead, or a shape that is an arrow."""
+        if element.tag == "custom-shape" and "arrow" in value(element, "enhanced-geometry/@type").lower():
+            return True
+        if element.tag not in ("line", "polyline", "path", "custom-shape"):
+            return bool(element.tag == "connector")
+        style = self.style("graphic", element.get("style-name", ""))
+        return bool(style.get("marker-start") or style.get("marker-end"))
+
     def _resolved_style(self, family: str, name: str) -> Properties:
         """Returns the attributes, text properties and "fill" of a style, with those that it inherits."""
         style: Properties = {}
@@ -130,8 +145,8 @@ class Translator:
             seen.add(name)
             for one in self._definitions[family, name].iter("style", "text-properties"):
                 style = dict(one.attrib) | style
-            for margin in self._definitions[family, name].xpath("paragraph-properties/@margin-left"):
-                style.setdefault("margin-left", margin)
+            for layout in self._definitions[family, name].iter("paragraph-properties", "graphic-properties"):
+                style = {key: setting for key, setting in layout.items() if key in _LAYOUT} | style
             for fill in filter(is_colored, self._definitions[family, name].xpath("*/@background-color")):
                 style.setdefault("fill", fill)
             name = self._definitions[family, name].get("parent-style-name", "")
@@ -161,10 +176,10 @@ class Translator:
         label, depth = self._label(element, style, lists, name), len(lists)
         nesting = self._nestings[(lists[-1] if lists else element).getparent()]
         if not lists:
-            return label, nesting.paragraph(_characters(style.get("margin-left"))) if value(element, ".") else 0
+            return label, nesting.paragraph(characters(style.get("margin-left"))) if value(element, ".") else 0
         if label and depth == 1:
             definition = self._definitions.get(("list-style", name), element)
-            indent = _characters(value(definition, "*[@level=1]//@margin-left"))
+            indent = characters(value(definition, "*[@level=1]//@margin-left"))
             self._outer_depths[lists[-1]] = nesting.item(max(0, indent - _HANGING_CHARACTERS), BULLET) - 1
         return label, self._outer_depths.get(lists[-1], 0) + depth
 
@@ -206,10 +221,11 @@ class Translator:
         return f"{level.get('num-prefix', '')}{'.'.join(filter(None, numbers))}{level.get('num-suffix', '')}"
 
 
-def _characters(length: str | None) -> float:
-    """Returns a length such as "0.5in" in characters; 0 if it has another form."""
-    parts = re.fullmatch(r"(\d*\.?\d+)(\w+)", length or "")
-    return float(parts[1]) * _CHARACTERS_PER_UNIT.get(parts[2], 0) if parts else 0
+def first_line_indent(style: Properties) -> float:
+    """Returns the indentation in characters of the first line of a paragraph or a spreadsheet's cell."""
+    if style.get("text-align") in ("center", "right", "end"):
+        return 0
+    return characters(style.get("margin-left")) + characters(style.get("text-indent"))
 
 
 def _lists_around(element: Element) -> list[Element]:

@@ -98,10 +98,14 @@ def value(element: Element, path: str) -> str:
     return str(element.xpath(f"string({path})"))
 
 
-def paragraph(content: str, level: int = 0, label: str = "", depth: int = 0) -> str:
-    """Returns the HTML of a paragraph, or with a ``level`` from 1 of a heading. ``label`` and ``depth`` place it in a list."""
+def paragraph(content: str, level: int = 0, label: str = "", depth: int = 0, indent: float = 0) -> str:
+    """Returns the HTML of a paragraph, or with a ``level`` from 1 of a heading.
+
+    ``label`` and ``depth`` place it in a list. ``indent`` is that of its first line, in characters.
+    """
     tag = f"h{min(level, 10)}" if level > 0 else "p"
-    return f'<{tag} x-label="{escape(label)}" x-depth="{depth}">{content}</{tag}>'
+    style = f' style="text-indent: {indent:.1f}ch"' if indent > 0 and not label else ""
+    return f'<{tag} x-label="{escape(label)}" x-depth="{depth}"{style}>{content}</{tag}>'
 
 
 def formatted(content: str, *, hidden: bool = False, white: bool, struck: bool, bold: bool, rise: int) -> str:

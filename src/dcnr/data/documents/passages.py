@@ -61,6 +61,8 @@ class Block(NamedTuple):
     begins_item: bool = False
     """Whether the paragraph is the first of its item. Its text then begins with the marker."""
     is_code: bool = False
+    indent: float = 0
+    """Width of the paragraph's margin in characters. Spaces may be typed beyond it."""
 
 
 class _Part(NamedTuple):

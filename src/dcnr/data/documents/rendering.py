@@ -16,7 +16,7 @@ from lxml import etree
 from lxml.etree import _Element as Element
 
 from dcnr.data.documents.aligned import aligned_table, column_doubt
-from dcnr.data.documents.css import GAPS, OFFSETS, Style, computed_styles
+from dcnr.data.documents.css import GAPS, OFFSETS, Style, computed_styles, own_indent
 from dcnr.data.documents.doubts import (
     COLORED_CELLS,
     LEFT_OUT,
@@ -28,6 +28,7 @@ from dcnr.data.documents.doubts import (
     joined_note,
 )
 from dcnr.data.documents.equations import linear
+from dcnr.data.documents.indentation import typed_indent
 from dcnr.data.documents.links import Links
 from dcnr.data.documents.lists import with_typed_lists
 from dcnr.data.documents.passages import HEADING_CHARACTERS, Block, Extracted, clean
@@ -55,6 +56,7 @@ _FOOTNOTE = re.compile(r"\[\^\d+\]: ")
 _CHECKBOX = re.compile(r"\s*\[[ xX]\]\s")
 _LINK_CONTEXT_CHARACTERS = 500
 """A link's target is not written if it stands among this many characters before it."""
+_COLLAPSIBLE = re.compile(r"[ \t\r\n]+")
 _BOLD = re.compile(r"bold|[6-9]00")
 _UNKNOWN_SYMBOL = re.compile(f"[{UNKNOWN}\ue000-\uf8ff]")
 
@@ -73,6 +75,10 @@ class _Flow:
     begins_item: bool = False
     depths: list[int] = field(default_factory=lambda: [0])
     """The depth in lists of each open element."""
+    margins: list[float] = field(default_factory=lambda: [0])
+    """The indentation in characters of each open element."""
+    indent: float = 0
+    """The indentation of the element in which the paragraph's text begins."""
     is_code: bool = False
     floats: list[Block] = field(default_factory=list)
     """Footnotes and text boxes that follow the current paragraph."""
@@ -86,7 +92,8 @@ class _Flow:
             begins_item = self.begins_item and depth > 0
             if begins_item and not self.label and not _CHECKBOX.match(text) and clean(text):
                 text = f"{BULLET} {text.lstrip()}"
-            self.blocks.append(Block(text, self.level, depth=depth, begins_item=begins_item, is_code=self.is_code))
+            block = Block(text, self.level, depth=depth, begins_item=begins_item, is_code=self.is_code)
+            self.blocks.append(block._replace(indent=self.indent))
             self.label, self.begins_item = "", False
         self.blocks += [block if block.row else block._replace(depth=block.depth + depth) for block in self.floats]
         self.line, self.floats, self.is_code = "", [], False
@@ -112,7 +119,7 @@ def render(
         renderer.left_out.add("unknown symbols")
     omissions = (LEFT_OUT + kind for kind in renderer.left_out)
     return Extracted(
-        with_typed_lists(blocks, is_monospaced=False) if has_lists else blocks,
+        with_typed_lists(blocks) if has_lists else blocks,
         title,
         joined_note([note, *renderer.doubts, *omissions]),
     )
@@ -155,6 +162,7 @@ class _Renderer:
             opened[element] = len(flow.line)
             flow.level = _HEADINGS.get(element.tag, flow.level)
             flow.depths.append(_depth(element, flow.depths[-1], is_item=bool(label)))
+            flow.margins.append(flow.margins[-1] + own_indent(self.styles[element]))
             number = "" if label == BULLET else label
             if number and not any(map(str.strip, element.itertext())):  # A number that stands alone, such as "§ 3".
                 flow.line += f"{number} "
@@ -192,6 +200,7 @@ class _Renderer:
         if element.tag == "li" or element.get("x-label") or self.styles[element].get("display") == "list-item":
             flow.label, flow.begins_item = "", False
         flow.depths.pop()
+        flow.margins.pop()
 
     def _separate(self, element: Element, flow: _Flow) -> None:
         style = self.styles[element]
@@ -227,8 +236,9 @@ class _Renderer:
                 flow.boldness.add(bool(_BOLD.match(style.get("font-weight", ""))))
                 if is_white(style.get("color", "")) and not is_colored(style.get("background", "")):
                     self.doubts.add(WHITE_TEXT)  # It is kept, because a shape or picture may lie behind it.
-        if not style.get("white-space", "").startswith("pre"):
-            text = re.sub(r"\s", " ", text)
+        if not flow.line or flow.line.isspace():
+            flow.indent = 0 if style.get("text-align") in ("center", "right") else flow.margins[-1]
+        text = _collapsed(text, style, begins_line=not flow.line.rpartition("\n")[2].strip())
         flow.line += in_font(text, style.get("font-family", "").partition(",")[0])
 
     def _generated(self, element: Element, side: str) -> str:
@@ -317,7 +327,22 @@ class _Renderer:
         else:
             text = _joined(flow.blocks)
         color = cell_color(self.styles[cell].get("background", ""))
-        return Cell(text, rows, integer(cell.get("colspan"), 1), is_header, color)
+        indent = next((block.indent + typed_indent(block.text) for block in flow.blocks), 0)
+        is_flagged = is_header and flow.boldness != {True}
+        return Cell(text.lstrip(), rows, integer(cell.get("colspan"), 1), is_header, color, indent, is_flagged)
+
+
+def _collapsed(text: str, style: Style, *, begins_line: bool) -> str:
+    """Returns text whose whitespace is plain spaces. The indentation that a browser shows becomes no-break spaces."""
+    white_space, words = style.get("white-space", ""), text.lstrip()
+    if white_space.startswith("pre"):
+        return text
+    if not begins_line:
+        return re.sub(r"\s", " ", text)
+    blanks = text.removesuffix(words)
+    if white_space != "break-spaces":
+        blanks = _COLLAPSIBLE.sub(" ", blanks).lstrip(" ")
+    return "\N{NO-BREAK SPACE}" * typed_indent(blanks) + re.sub(r"\s", " ", words)
 
 
 def _depth(element: Element, outer: int, *, is_item: bool) -> int:

@@ -47,6 +47,10 @@ class Cell(NamedTuple):
     columns: int = 1
     header: bool = False
     color: str = ""
+    indent: float = 0
+    """Width of the cell's margin in characters. Spaces may be typed beyond it."""
+    is_flagged: bool = False
+    """Whether only a flag makes it a header. Many programs set that for every first row."""
 
 
 def table_blocks(

@@ -9,6 +9,7 @@ from html import escape
 
 from lxml.etree import _Element as Element
 
+from dcnr.data.documents.diagrams import ARROW, is_arrow
 from dcnr.data.documents.doubts import is_colored, is_white
 from dcnr.data.documents.equations import linear
 from dcnr.data.documents.lists import Nesting
@@ -29,7 +30,7 @@ from dcnr.data.documents.office import (
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.data.documents.typography import TICKED, UNTICKED, in_font, integer
-from dcnr.data.documents.word_styles import Numbering, is_on, properties, resolved_styles
+from dcnr.data.documents.word_styles import Numbering, first_line_indent, is_on, properties, resolved_styles
 
 _FIXED = {
     **UNREAD,
@@ -133,6 +134,8 @@ class _Translator:
                 return escape(f"{value(element, 'rubyBase')}({value(element, 'rt')})")
             case "anchor" | "inline" if element.xpath("docPr[@hidden='1' or @hidden='true']"):
                 return f'<span hidden="">{self._content(element, style)}</span>'
+            case "spPr" | "stroke" | "shape" if is_arrow(element):
+                return ARROW + self._content(element, style)
             case "txbxContent" | "txBody" | "textpath":  # The last is WordArt, such as a watermark.
                 return f"<x-box>{escape(element.get('string', ''))}{self._content(element, {})}</x-box>"
             case tag if (tag, element.get("id")) in self._notes:
@@ -161,7 +164,7 @@ class _Translator:
             self._nesting = Nesting()
             return paragraph(content, 1 + outline - _TITLE_LEVEL, label)
         depth = self.numbering.depth(style, own, nesting, is_item=bool(label)) if content.strip() else 0
-        return paragraph(content, 0, label, depth)
+        return paragraph(content, 0, label, depth, first_line_indent(style))
 
     def _run(self, run: Element, inherited: Properties) -> str:
         own = properties(run, "rPr/*")

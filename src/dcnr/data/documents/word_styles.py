@@ -12,7 +12,7 @@ from dcnr.data.documents.office import OFF, Properties, value
 from dcnr.data.documents.typography import advance, bullet, integer, numeral
 
 _VALUE_ATTRIBUTES = {"rFonts": "ascii", "shd": "fill"}
-_INDENTS = {"left": "indent", "start": "indent", "hanging": "hanging"}
+_INDENTS = {"left": "indent", "start": "indent", "hanging": "hanging", "firstLine": "firstLine"}
 _CHARACTER_TWIPS = 100
 _LEVEL_TWIPS, _HANGING_TWIPS = 720, 360
 """Word's usual indentation of a list's text for each level, and the distance by which the marker stands before it."""
@@ -39,6 +39,12 @@ def properties(element: Element, *paths: str) -> Properties:
 
 def is_on(settings: Properties, name: str) -> bool:
     return settings.get(name, "off") not in OFF
+
+
+def first_line_indent(paragraph: Properties) -> float:
+    """Returns the indentation of a paragraph's first line in characters."""
+    twips = integer(paragraph.get("indent")) + integer(paragraph.get("firstLine")) - integer(paragraph.get("hanging"))
+    return 0 if paragraph.get("jc") in ("center", "right", "end") else twips / _CHARACTER_TWIPS
 
 
 def resolved_styles(root: Element) -> dict[str, Properties]:

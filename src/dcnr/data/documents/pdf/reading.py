@@ -112,7 +112,6 @@ def _blocks(pages: list[Page], outline: dict[str, int]) -> list[Block]:
     body, sizes = max(_body_size(lines), _body_size(prose)), {line.size for line in lines}  # Tables have smaller type.
     hyphenation = Hyphenation("\n".join(line.text for line in lines))
     blocks: list[Block] = []
-    indents: dict[int, float] = {}
     rows: list[list[Cell]] = []
     for number, (page, items) in enumerate(zip(pages, contents, strict=True), 1):
         for item in with_paragraphs(items, page):
@@ -133,13 +132,12 @@ def _blocks(pages: list[Page], outline: dict[str, int]) -> list[Block]:
                 level = size_rank + outline[text]
             else:
                 level = 0
-            indents[len(blocks)] = item.start / (_CHARACTER_EM * (body or 1))
-            blocks.append(Block(whole if text and not level else text, level, number))
+            indent = item.start / (_CHARACTER_EM * (body or 1))
+            blocks.append(Block(whole if text and not level else text, level, number, indent=indent))
         if _ends_early(page):
             blocks.append(BREAK)
     mend_words(blocks, hyphenation)
-    blocks = [block._replace(text=block.text.translate(BOXES)) for block in blocks]
-    return typed_lists((block, indents.get(at, 0)) for at, block in enumerate(blocks))
+    return typed_lists(block._replace(text=block.text.translate(BOXES)) for block in blocks)
 
 
 def _body_size(lines: list[TextLine]) -> int:
