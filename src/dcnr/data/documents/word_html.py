@@ -16,7 +16,7 @@ _SYMBOL_FONT = re.compile(r"(?i)Symbol|Wingdings( \d)?")
 def restore_lists(root: Element) -> None:
     """Turns the marker and the level of each such paragraph into the attributes of :mod:`~.rendering`."""
     for paragraph in root.xpath("//*[contains(@style, 'mso-list')]"):
-        level = _LEVEL.search(paragraph.get("style"))
+        level = _LEVEL.search(paragraph.get("style", ""))
         markers = [span for span in paragraph.iter("span") if _MARKER.search(span.get("style", ""))]
         if not (level and markers):
             continue
