@@ -99,7 +99,7 @@ ENDINGS = {
     "undo": lambda club, id: club.ask(m.UndoReview(key=BEN, submission=id)),
     "removal": lambda club, id: club.ask(moderate(id, "remove")),
     "reopening": lambda club, id: club.ask(moderate(id, "reopen")),
-    "person": lambda club, id: club.ask(m.ChangePerson(action="remove", name=ANA)),
+    "person": lambda club, id: club.ask(m.ChangePerson(action="purge", name=ANA)),
     "document": lambda club, id: club.ask(moderate(2, "remove")),
     "no orchestrator": lambda club, id: setattr(club, "away", True),
 }

@@ -48,7 +48,8 @@ async def test_a_retry_gets_the_same_key_at_any_gateway_and_the_key_chats_once_i
     async with visitor(calls) as (_, one), visitor(calls) as (_, other):
         assert await post(one, JOIN, **asked) == (200, {"name": "", "key": ""})
         joined = await post(one, JOIN, **asked, name="Zoe")
-        assert await post(other, JOIN, **asked, name="Zoe") == await post(other, JOIN, **asked) == joined
+        repeated = 200, joined[1] | {"outcome": "already"}
+        assert await post(other, JOIN, **asked, name="Zoe") == await post(other, JOIN, **asked) == repeated
         assert (await post(one, JOIN, secret=SECRET, name="Zoe"))[1]["error"]["reason"] == "name_taken"
         one.headers["Authorization"] = f"Bearer {joined[1]['key']}"
         assert (await post(one, "/v1/chat/completions", **CHAT))[1]["error"]["reason"] == "unconfirmed"

@@ -46,7 +46,7 @@ async def test_a_retry_gets_the_same_links_which_name_all_servers_and_work():
     async with gateway(calls) as session:
         for path, body in (("people/renew", {"name": "Zoe"}), ("links", {"uses": 1})):
             _, reply = await post(session, ORGANIZE + path, **body, **NEW)
-            assert await post(session, ORGANIZE + path, **body, **NEW) == (200, reply)
+            assert await post(session, ORGANIZE + path, **body, **NEW) == (200, reply | {"outcome": "already"})
             assert [link.partition("/#")[0] for link in reply["links"]] == [FIRST, SECOND]
             kind, _, secret = reply["links"][1].partition("#")[2].partition("=")
             request = m.GetProfile(key=secret) if kind == "key" else join("Uli", secret)

@@ -268,7 +268,7 @@ def test_a_member_downloads_the_own_data_and_asks_for_erasure(monkeypatch):
     orchestrator.ask(unconfirmed)
     assert orchestrator.ask(m.GetOwnData(key=unconfirmed.key))["profile"]["name"] == "Eve"
     for requested, stage in ((True, "requested"), (True, "requested"), (False, "")):
-        assert orchestrator.ask(m.RequestErasure(key=unconfirmed.key, requested=requested)) == {"erasure": stage}
+        assert orchestrator.ask(m.RequestErasure(key=unconfirmed.key, requested=requested))["erasure"] == stage
         assert stages(orchestrator) == {"Ana": "", "Cemil": "", "Eve": stage}
 
 

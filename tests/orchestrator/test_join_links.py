@@ -64,13 +64,13 @@ def test_only_a_new_person_uses_a_place_and_two_orchestrators_give_the_last_one_
     assert one.ask(link(uses=2)).links == other.ask(link(uses=2)).links
     assert one.ask(replace(join("Eve"), check_only=True)) == {"name": ""}
     one.killed_during(join("Eve"), 2)  # The name, and the entry.
-    assert other.ask(replace(join("Eve"), name="Another")) == {"name": "Eve"}
+    assert other.ask(replace(join("Eve"), name="Another")) == {"name": "Eve", "outcome": "already"}
     racing = {each: each.send(join(name)) for each, name in ((one, "Max"), (other, "Zoe"))}
     while one.out and other.out:
         for each in racing:
             each.store.perform(each.out.pop(0))
     assert {getattr(each.reply(id), "reason_code", "") for each, id in racing.items()} == {"", "link_used_up"}
-    assert one.ask(join("Eve")) == {"name": "Eve"}
+    assert one.ask(join("Eve")) == {"name": "Eve", "outcome": "already"}
     one.ask(m.ChangePerson(action="remove", name="Eve"))
     assert one.ask(join("Eve")).reason_code == "link_used_up"
     assert (has(objects, SECRET), has(objects, EVE), bool(one.told("person_joined"))) == (False, False, True)

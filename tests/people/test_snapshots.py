@@ -12,7 +12,7 @@ import pytest
 from dcnr.documents.content.editions import Details
 from dcnr.errors import DCNRError
 from dcnr.model.graph import json_bytes
-from dcnr.people import erasure, joining, labels, machines, moderation, organizers, trainings
+from dcnr.people import erasure, joining, labels, machines, moderation, organizers, standing, trainings
 from dcnr.people.directory import Directory, JoinLink, Person, key_sha256
 from dcnr.people.log import SNAPSHOT_FORMAT
 from dcnr.people.submission import Submission
@@ -36,6 +36,7 @@ def about_people(state, rng):
             lambda: joining.create(state, digest, 3, 1, 0),
             *[lambda: joining.join(state, secret, name, key, rng.random())] * 3,
             lambda: joining.confirm(state, name),
+            lambda: standing.unconfirm(state.find(name)),
             lambda: joining.revoke(state, joining.find(state, digest[:8]).id, people=rng.random() < 0.5),
             lambda: state.renew(name, key, rng.randrange(2)),
             lambda: organizers.appoint(state, name, organizer=rng.random() < 0.7),
@@ -195,4 +196,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (9, "753ef20b102d")
+    assert (SNAPSHOT_FORMAT, digest) == (10, "12290de2e4bf")

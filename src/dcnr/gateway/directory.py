@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from starlette.requests import Request
@@ -14,16 +15,19 @@ from dcnr.gateway.joining import address_in, derived_secret, qr_code
 from dcnr.gateway.links import join_links, personal_links
 from dcnr.gateway.organizers import as_organizer, organizer_route
 from dcnr.gateway.routes import MEMBERS
+from dcnr.people.actions import outcome_of
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, PEOPLE_MOST, key_sha256, no_key
 from dcnr.people.joining import DAY_S, DAYS, DAYS_MOST, SECRET_BYTES, USES
 from dcnr.protocol import messages as m
 
-_SHOWN = "person", "name", "added_unix_s", "link", "unconfirmed", "organizer"
+_SHOWN = "person", "name", "added_unix_s", "link", "unconfirmed", "organizer", "seen"
 """The fields of a person that the page gets."""
+_OUTCOMES = "done", "already", "overtaken"
 
 
 async def _people(request: Request, fields: Fields) -> dict[str, Any]:
-    listed, links = await as_organizer(request, m.ListPeople()), await as_organizer(request, m.ListJoinLinks())
+    # The links come first, so that their ``seen`` covers nobody whom the page does not get.
+    links, listed = await as_organizer(request, m.ListJoinLinks()), await as_organizer(request, m.ListPeople())
     people = [
         {name: person[name] for name in _SHOWN} | {"locked_out": person["key_sha256"] == no_key(person["person"])}
         for person in listed["people"]
@@ -32,19 +36,28 @@ async def _people(request: Request, fields: Fields) -> dict[str, Any]:
 
 
 async def _change(request: Request, fields: Fields, action: str, digest: str = "") -> dict[str, Any]:
-    message = m.ChangePerson(action=action, name=fields.text("name"), person=fields.text("person"), key_sha256=digest)
+    name, person, seen = fields.text("name"), fields.text("person"), _seen(fields)
+    message = m.ChangePerson(action=action, name=name, person=person, key_sha256=digest, seen=seen)
     return await as_organizer(request, message)
 
 
-async def _confirm(request: Request, fields: Fields) -> dict[str, Any]:
-    """Confirms one person, or all ``people`` who have not been removed meanwhile."""
+def _seen(fields: Fields) -> int:
+    return fields.integer("seen", 0, 0, NUMBER_MOST)
+
+
+async def _change_all(request: Request, fields: Fields, action: str) -> dict[str, Any]:
+    """Changes one person, or all ``people``. The reply's ``people`` have each one's outcome and new ``seen``, and its own outcome is the
+    best of those."""
     if fields.get("people") is None:
-        return _done(await _change(request, fields, "confirm"))
-    reply: dict[str, Any] = {}
-    for person in fields.objects("people"):
-        with suppress(UnknownName):
-            reply = await _change(request, person, "confirm")
-    return _done(reply)
+        replies = [await _change(request, fields, action)]
+    else:
+        replies = []
+        for person in fields.objects("people"):
+            with suppress(UnknownName):  # She was removed meanwhile.
+                replies.append(await _change(request, person, action))
+    people = [{name: reply["people"][0][name] for name in _SHOWN} | _done(reply) for reply in replies]
+    best = min(replies, key=lambda reply: _OUTCOMES.index(reply["outcome"]), default=outcome_of(None))
+    return _done(best) | {"people": people}
 
 
 async def _remove(request: Request, fields: Fields) -> dict[str, Any]:
@@ -55,6 +68,8 @@ async def _renew(request: Request, fields: Fields) -> dict[str, Any]:
     """Replaces a person's key, and returns the new links. ``url`` is their address if no gateway has announced one."""
     url, key = address_in(fields), KEY_PREFIX + derived_secret(key_of(request), fields, KEY_BYTES)
     reply = await _change(request, fields, "renew", key_sha256(key))
+    if reply["by"]:
+        return _done(reply)
     links = personal_links(key, reply["url"] or url, (*reply["server_urls"], *reply["standby_urls"]))
     return _done(reply) | {"links": links, "qr_code": await qr_code(links[0])}
 
@@ -71,13 +86,13 @@ async def _create_link(request: Request, fields: Fields) -> dict[str, Any]:
 
 async def _revoke_link(request: Request, fields: Fields) -> dict[str, Any]:
     people, unconfirmed = fields.flag("people"), fields.flag("unconfirmed")
-    message = m.RevokeJoinLink(link=fields.text("link"), people=people, unconfirmed=unconfirmed)
+    message = m.RevokeJoinLink(link=fields.text("link"), people=people, unconfirmed=unconfirmed, seen=_seen(fields))
     return _done(await as_organizer(request, message))
 
 
 def _done(reply: dict[str, Any]) -> dict[str, Any]:
-    """Returns what a page needs of any reply to a change: whether only one machine has that."""
-    return {"single_copy": reply.get("single_copy", False)}
+    """Returns what a page needs of any reply to a change: its outcome, and whether only one machine has it."""
+    return {"outcome": reply["outcome"], "by": reply.get("by", ""), "single_copy": reply.get("single_copy", False)}
 
 
 async def _changes(request: Request, fields: Fields) -> dict[str, Any]:
@@ -88,7 +103,8 @@ async def _changes(request: Request, fields: Fields) -> dict[str, Any]:
 ROUTES = (
     route("people/changes", _changes, MEMBERS),
     organizer_route("people", _people),
-    organizer_route("people/confirm", _confirm, post=JSON),
+    organizer_route("people/confirm", partial(_change_all, action="confirm"), post=JSON),
+    organizer_route("people/unconfirm", partial(_change_all, action="unconfirm"), post=JSON),
     organizer_route("people/renew", _renew, post=JSON),
     organizer_route("people/remove", _remove, post=JSON),
     organizer_route("links", _create_link, post=JSON),

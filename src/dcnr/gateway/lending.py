@@ -26,7 +26,8 @@ async def _own(request: Request, fields: Fields) -> dict[str, Any]:
 async def _decide(request: Request, fields: Fields) -> dict[str, Any]:
     if fields.get("own") is None:
         raise fields.wrong("own", "true or false")
-    message = m.DecideMachine(key=key_of(request), machine=PeerId(fields.text("machine")), own=fields.flag("own"))
+    machine, seen = PeerId(fields.text("machine")), fields.text("seen")
+    message = m.DecideMachine(key=key_of(request), machine=machine, own=fields.flag("own"), seen=seen)
     return asdict(await people_of(request).calls.expect(message, m.MachineList))
 
 
@@ -36,9 +37,8 @@ async def _guests(request: Request, fields: Fields) -> dict[str, Any]:
 
 
 async def _propose(request: Request, fields: Fields) -> dict[str, Any]:
-    return await as_organizer(
-        request, m.ProposeMachine(machine=PeerId(fields.text("machine")), name=fields.text("name"))
-    )
+    machine, name, seen = PeerId(fields.text("machine")), fields.text("name"), fields.text("seen")
+    return await as_organizer(request, m.ProposeMachine(machine=machine, name=name, seen=seen))
 
 
 def routes(installers: Installers) -> tuple[Route, ...]:
@@ -47,11 +47,14 @@ def routes(installers: Installers) -> tuple[Route, ...]:
         calls, url = people_of(request).calls, address_in(fields)
         join_key = derived_secret(key_of(request), fields, SECRET_CHARACTERS // 2)
         created = await calls.expect(m.LendMachine(key=key_of(request), join_key=join_key), m.InviteCreated)
+        if created.by:
+            return {"outcome": created.outcome, "by": created.by}
         status = await calls.expect(m.GetStatus(), m.Status)
         servers = (await calls.expect(m.ListPersonalKeys(), m.PersonList)).server_urls
         addresses = invite_addresses(created.addresses, status, servers)
         invite = Invite(community=created.community, addresses=addresses, join_key=join_key)
-        return {"commands": installers.commands(url, invite), "single_copy": created.single_copy}
+        commands = installers.commands(url, invite)
+        return {"outcome": created.outcome, "commands": commands, "single_copy": created.single_copy}
 
     return (
         route("me/machines", _own, MEMBERS),

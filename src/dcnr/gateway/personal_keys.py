@@ -105,9 +105,9 @@ class PersonalKeys:
         )
 
     async def revoked(self, caller: Caller) -> None:
-        """Waits until an orchestrator no longer knows the caller's key. All open requests share its fetches."""
+        """Waits until an orchestrator no longer knows the caller's key, or has taken her confirmation back. All open requests share its fetches."""
         pause_s, digest = self._limits.people_refresh_s, key_sha256(caller.key)
-        while digest in self._people:
+        while (info := self._people.get(digest)) and (caller.unconfirmed or not info.unconfirmed):
             await asyncio.sleep(pause_s / 2)
             await self._fetched(asyncio.get_running_loop().time() - pause_s / 2, pause_s)
 

@@ -58,7 +58,7 @@ def in_force(state: Submissions, directory: Directory, *, needs_review: bool) ->
 
     def is_shared(one: Submission) -> bool:
         is_public = state.kinds.get(one.id) in (_CORRECTION, _PUBLIC)
-        return is_public and one.status in (PENDING, APPROVED) and directory.get(one.author) is not None
+        return is_public and one.status in (PENDING, APPROVED) and directory.shares_corrections(one.author)
 
     for id, kind in reversed(state.kinds.items()):
         one = state.by_id[id]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass
 
@@ -67,6 +68,8 @@ class Person:
     """Id of the label that has the name; '' = an older version has written the name into the log, or it is erased."""
     erasure: str = ""
     """The stage of the person's erasure; '' = nobody wants one."""
+    corrections_stay: bool = False
+    """Whether the approved corrections of a removed person are still served. A removal by version 0.6.0 or older has ended them."""
 
     @property
     def is_locked_out(self) -> bool:
@@ -118,7 +121,7 @@ class Change:
     """A decision about a person, which all confirmed people can see."""
 
     action: str
-    """``add``, ``confirm``, ``renew``, ``remove``, ``appoint`` (as an organizer), ``dismiss`` or ``erase``."""
+    """``add``, ``confirm``, ``unconfirm``, ``renew``, ``remove``, ``appoint`` (as an organizer), ``dismiss`` or ``erase``."""
     person: str
     organizer: str
     """Id of the organizer who has decided; '' = a producer or governor has."""
@@ -143,6 +146,8 @@ class Directory(LogState):
         """The lendings by the ids of their invites."""
         self.changes: list[Change] = []
         """The changes whose entries say who has decided them, the oldest first."""
+        self._change_counts: Counter[str] = Counter()
+        """Number of these changes by person id."""
         self._urls = {True: "", False: ""}
         """The newest address of a gateway, by whether it was given as ``--public-url``."""
         self.servers: dict[str, str] = {}
@@ -158,6 +163,16 @@ class Directory(LogState):
 
     def present_or_removed(self, id: str) -> Person | None:
         return self.people.get(id) or self.removed.get(id)
+
+    def revision(self, id: str) -> int:
+        """A number from 1 that grows with each :class:`Change` of a person."""
+        return 1 + self._change_counts[id]
+
+    def shares_corrections(self, id: str) -> bool:
+        """Whether the approved corrections of this author may be served."""
+        if (former := self.removed.get(id)) is not None:
+            return former.corrections_stay and former.erasure not in (BEGUN, ERASED)
+        return self.get(id) is not None
 
     def by_name(self, name: str) -> Person | None:
         """Finds a person by name, whatever its letter case and Unicode form."""
@@ -241,7 +256,7 @@ class Directory(LogState):
             raise UsageError("expected the sha256 of a new key")
 
     def remove(self, id: str) -> Entry | None:
-        return {"do": "remove", "person": id} if id in self.people else None
+        return {"do": "remove", "person": id, "corrections_stay": True} if id in self.people else None
 
     def tie(self, name: str, invite: str) -> Entry | None:
         """Proposes the machines that join with an invite to a person, and credits her with their work."""
@@ -309,7 +324,7 @@ class Directory(LogState):
             if one.erasure:
                 entries.append({"do": "erasure", "stage": one.erasure})
             if one.id in self.removed:
-                entries.append({"do": "remove"})
+                entries.append({"do": "remove", "corrections_stay": one.corrections_stay})
             yield from (entry | {"person": one.id} for entry in entries)
         for invite, lending in self.lendings.items():
             person = self.present_or_removed(lending.person)
@@ -325,6 +340,9 @@ class Directory(LogState):
             case "add" if person:
                 person.unconfirmed = False
                 self._record("confirm", person.id, entry)
+            case "unconfirm" if person:
+                person.unconfirmed, person.open_lending = True, ""
+                self._record("unconfirm", person.id, entry)
             case "add" | "join":
                 self._add(entry)
                 self._record("add", entry["person"], entry)
@@ -351,7 +369,7 @@ class Directory(LogState):
             case "erased_at":  # Only snapshots have this and the next.
                 self.erased_at = entry["position"]
             case "change":
-                self.changes.append(Change(**entry["change"]))
+                self._note(Change(**entry["change"]))
             case "tie" if person:
                 person.invites += (str(entry["invite"]),)
             case "lend" if person:
@@ -377,6 +395,7 @@ class Directory(LogState):
 
     def _remove(self, id: str, entry: Entry) -> None:
         self.removed[id] = self.people.pop(id)
+        self.removed[id].corrections_stay = bool(entry.get("corrections_stay"))
         for other in self.people.values():
             if other.renewed_by == id:  # A removed organizer could come back with this key.
                 other.key_sha256, other.renewed_by, other.open_lending = no_key(other.id), "", ""
@@ -395,7 +414,11 @@ class Directory(LogState):
     def _record(self, action: str, person: str, entry: Entry) -> None:
         if "changed_unix_s" in entry:
             organizer, unix_s = str(entry["by_organizer"]), float(entry["changed_unix_s"])
-            self.changes.append(Change(action=action, person=person, organizer=organizer, unix_s=unix_s))
+            self._note(Change(action=action, person=person, organizer=organizer, unix_s=unix_s))
+
+    def _note(self, change: Change) -> None:
+        self.changes.append(change)
+        self._change_counts[change.person] += 1
 
     def _add(self, entry: Entry) -> None:
         person = Person(

@@ -8,7 +8,8 @@ from typing import Any
 
 from dcnr.documents.language.folding import fold_case
 from dcnr.errors import Refused, UnknownName, UsageError
-from dcnr.people.directory import Directory, Person
+from dcnr.people.actions import Decision, Overtaken
+from dcnr.people.directory import BEGUN, ERASED, Directory, Person
 from dcnr.people.log import Entry
 from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
@@ -92,6 +93,14 @@ def find(directory: Directory, id: str, name: str) -> Person:
 def _standing(directory: Directory, person: Person) -> str:
     standing = "present" if person.id in directory.people else "removed"
     return f"{standing}, erasure {person.erasure}" if person.erasure else standing
+
+
+def request(directory: Directory, id: str, stage: str) -> Decision:
+    """A person asks for her erasure, or with the ``stage`` '' takes that back."""
+    person = directory.present_or_removed(id)
+    if person is not None and person.erasure in (BEGUN, ERASED):
+        return Overtaken(by="erasure_begun")
+    return directory.advance_erasure(id, stage)
 
 
 def is_name_of(person: Person, text: str) -> bool:

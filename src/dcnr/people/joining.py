@@ -1,7 +1,5 @@
-"""Decisions about join links and the people who use them. Each returns an entry of the directory's log.
-
-Version 0.4 skips the entries ``link``, ``join`` and ``revoke``, so it does not know an unconfirmed person at all. A confirmation is an
-ordinary ``add``, with which every version knows the person.
+"""Decisions about join links and the people who use them. Each returns an entry of the directory's log. A confirmation is an
+ordinary ``add``.
 """
 
 from __future__ import annotations
@@ -120,6 +118,7 @@ def confirm(directory: Directory, name: str) -> Entry | None:
 
 
 def revoke(directory: Directory, id: str, *, people: bool) -> Entry | None:
-    """Ends a link, and with ``people`` removes its unconfirmed ones. Each confirmed one needs a ``remove``, which every version applies."""
+    """Ends a link, and with ``people`` removes its unconfirmed ones. Each confirmed one needs a ``remove``."""
     removed = [one.id for one in directory.people.values() if people and one.link == id and one.unconfirmed]
-    return {"do": "revoke", "link": id, "people": removed} if removed or not directory.links[id].revoked else None
+    entry = {"do": "revoke", "link": id, "people": removed, "corrections_stay": True}
+    return entry if removed or not directory.links[id].revoked else None

@@ -6,9 +6,11 @@ that is tied to her proposes all its machines.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from contextlib import suppress
 
 from dcnr.errors import NotAdmitted, Refused, UnknownName
+from dcnr.people.actions import Decision, Overtaken
 from dcnr.people.directory import DECLINED, OWNED, PROPOSED, Directory, Ownership, Person
 from dcnr.people.log import Entry
 
@@ -28,18 +30,40 @@ def proposed_to(directory: Directory, machine: str, invite: str) -> str:
     return next((person.id for person in directory.people.values() if invite in person.invites), "")
 
 
-def is_of_removed(directory: Directory, machine: str, invites: Collection[str]) -> bool:
-    """Whether the last person to whom a machine was tied is removed, even if she has never accepted it or has given it up: it may
-    still be in her hands. ``invites``: those that the machine has used."""
+def revision(directory: Directory, machine: str) -> str:
+    """Names the newest decision about a machine, for an action's ``seen``. It is never empty."""
+    ownership = directory.machines.get(machine)
+    return "undecided" if ownership is None else f"{ownership.state}/{ownership.person}"
+
+
+def as_seen(directory: Directory, machine: str, seen: str, decide: Callable[[], Entry | None]) -> Decision:
+    """Returns a decision about a machine, unless another one has come since the actor saw it. ``seen``: a :func:`revision`; '' = the
+    present one."""
+    if seen in ("", revision(directory, machine)):
+        return decide()
+    with suppress(Refused, UnknownName):  # The other decision explains the refusal.
+        if decide() is None:
+            return None
+    return Overtaken(by="machine_decided")
+
+
+def is_of_former_member(directory: Directory, machine: str, invites: Collection[str]) -> bool:
+    """Whether the last person to whom a machine was tied is no member any more, even if she has never accepted it or has given it up: it
+    may still be in her hands. ``invites``: those that the machine has used."""
     if (ownership := directory.machines.get(machine)) is not None:
-        return ownership.person in directory.removed
+        return _has_left(directory, ownership.person)
     return any(invite in person.invites for person in directory.removed.values() for invite in invites)
 
 
-def removed_have_machines(directory: Directory) -> bool:
-    """Whether :func:`is_of_removed` may hold for any machine."""
-    owners = {ownership.person for ownership in directory.machines.values()}
-    return any(person.invites or person.id in owners for person in directory.removed.values())
+def former_members_have_machines(directory: Directory) -> bool:
+    """Whether :func:`is_of_former_member` may hold for any machine."""
+    has_invites = any(person.invites for person in directory.removed.values())
+    return has_invites or any(_has_left(directory, ownership.person) for ownership in directory.machines.values())
+
+
+def _has_left(directory: Directory, id: str) -> bool:
+    """Whether a person who once was confirmed is removed, or unconfirmed again."""
+    return id in directory.removed or (id in directory.people and directory.people[id].unconfirmed)
 
 
 def _person_with(directory: Directory, machine: str, state: str) -> str:
@@ -50,12 +74,12 @@ def _person_with(directory: Directory, machine: str, state: str) -> str:
     return "" if person is None or person.unconfirmed or person.is_locked_out else person.id
 
 
-def lend(directory: Directory, person: Person, invite: str) -> Entry | None:
+def lend(directory: Directory, person: Person, invite: str) -> Decision:
     """Makes the machine that joins with a single-use invite this person's."""
     if (known := directory.lendings.get(invite)) is not None:
         if known.person != person.id:
             raise Refused("this invite is another person's")
-        return None
+        return None if known.machine or is_open(directory, invite) else Overtaken(by="lending_ended")
     _check_room(directory, person)
     return {"do": "lend", "person": person.id, "invite": invite}
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.errors import Refused
+from dcnr.people.actions import Decision
 from dcnr.people.directory import Directory, Person
 from dcnr.people.log import Entry
 
@@ -51,10 +52,10 @@ def check_change(directory: Directory, actor: Actor, person: Person | None = Non
         )
 
 
-def attributed(directory: Directory, entry: Entry | None, actor: Actor, unix_s: float) -> Entry | None:
+def attributed(directory: Directory, entry: Decision, actor: Actor, unix_s: float) -> Decision:
     """Returns an entry of the directory's log with who has decided it, and when. Raises what :func:`check_change` does."""
-    if entry is None:
-        return None
+    if not isinstance(entry, dict):
+        return entry
     check_change(directory, actor, directory.people.get(entry.get("person", "")))
     return entry | {"by": actor.key, "by_organizer": actor.organizer, "changed_unix_s": unix_s}
 

@@ -13,7 +13,7 @@ from typing import Any
 from dcnr.documents.content.editions import Details
 from dcnr.errors import Refused, UnknownName
 from dcnr.model.graph import json_bytes
-from dcnr.people import joining, machines, moderation, versions
+from dcnr.people import joining, machines, moderation, standing, versions
 from dcnr.people.directory import DECLINED, NAME_CHARACTERS, Directory, Person, no_key
 from dcnr.people.log import Entry, LogState, checked_time
 from dcnr.people.organizers import Actor
@@ -90,7 +90,9 @@ def needs_no_governor(decision: Entry, named: Collection[str]) -> bool:
     if decision["log"] == "directory":
         closes = decision["do"] == "questions" and not decision.get("opened")
         return bool(
-            closes or decision["do"] == "revoke" or (decision["do"], decision.get("state")) == ("machine", DECLINED)
+            closes
+            or decision["do"] in ("revoke", "unconfirm")
+            or (decision["do"], decision.get("state")) == ("machine", DECLINED)
         )
     return bool(decision["log"] == "certificates")
 
@@ -126,9 +128,13 @@ def decide_in_directory(directory: Directory, decision: Entry, refused: Collecti
                 person.id for person in directory.people.values() if person.link == link.id and person.unconfirmed
             )
             removed = [id for id in joined if id in decision["people"]]
-            return {"do": "revoke", "link": link.id, "people": removed} if removed or not link.revoked else None
+            entry: Entry | None = {"do": "revoke", "link": link.id, "people": removed, "corrections_stay": True}
+            return entry if removed or not link.revoked else None
         case "remove":
             return directory.remove(decision["person"])
+        case "unconfirm":
+            present = directory.people.get(decision["person"])
+            return present and standing.unconfirm(present)
     id = str(decision["person"])
     if id in directory.removed:
         return None

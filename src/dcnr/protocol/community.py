@@ -76,6 +76,10 @@ class InviteCreated(Message):
     addresses: tuple[str, ...]
     """Addresses of the community's orchestrators."""
     single_copy: bool = False
+    outcome: str = ""
+    """In the reply to an action, ``done``, ``already`` or ``overtaken`` (:mod:`dcnr.people.actions`)."""
+    by: str = ""
+    """Code of what has overtaken the action."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

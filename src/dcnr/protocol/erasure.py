@@ -46,6 +46,8 @@ class ErasePerson(Message):
     confirmed: tuple[str, ...] = ()
     """Ids of the datasets and the approved documents that may be deleted. The request is refused if it would delete others."""
     by: CallerKey = ""
+    seen: str = ""
+    """The ``seen`` of the plan. The request is overtaken if that is not the plan any more; '' = only ``confirmed`` counts."""
 
 
 ErasureRequest = GetOwnData | RequestErasure | ListErasable | GetErasurePlan | ErasePerson

@@ -25,6 +25,8 @@ class DecideMachine(Message):
     key: str
     machine: PeerId
     own: bool
+    seen: str = ""
+    """The machine's ``seen`` in the caller's list. The request is overtaken by a decision since then; '' = it never is."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +43,8 @@ class ProposeMachine(Message):
 
     machine: PeerId
     name: str
+    seen: str = ""
+    """The machine's ``seen`` in the caller's list. The request is overtaken by a decision since then; '' = it never is."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,12 +62,18 @@ class MachineInfo(Message):
     """Name of the person who owns the machine; '' = nobody does."""
     proposed_to: str = ""
     """Name of the person who has yet to accept the machine."""
+    seen: str = ""
+    """The newest decision about the machine, for :class:`DecideMachine` and :class:`ProposeMachine`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MachineList(Message):
     machines: tuple[MachineInfo, ...]
     single_copy: bool = False
+    outcome: str = ""
+    """In the reply to an action, ``done``, ``already`` or ``overtaken`` (:mod:`dcnr.people.actions`)."""
+    by: str = ""
+    """Code of what has overtaken the action."""
 
 
 MachineRequest = LendMachine | DecideMachine | ListOwnMachines | ProposeMachine | ListMachines

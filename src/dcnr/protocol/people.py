@@ -24,13 +24,15 @@ class ChangePerson(Message):
     """Changes the directory of people. Answered by a :class:`PersonList` with that person."""
 
     action: str
-    """``add``, ``renew`` (the key), ``tie`` (an invite), ``confirm``, ``remove``, or ``purge``, which also withdraws all submissions."""
+    """``add``, ``renew`` (the key), ``tie`` (an invite), ``confirm``, ``unconfirm``, ``remove``, or ``purge``, which also withdraws all submissions."""
     name: str
     key_sha256: str = ""
     invite: str = ""
     person: str = ""
     """Id of the person that the caller means, because a removed person's name may have passed to another; '' = whoever has the name."""
     by: CallerKey = ""
+    seen: int = 0
+    """The ``seen`` of that ``person`` in the caller's list. The request is overtaken if she has changed since; 0 = it never is."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,6 +79,8 @@ class PersonInfo(Message):
     organizer: bool = False
     questions: Privacy | None = None
     """The privacy of the person's questions; ``None`` = only trusted machines and her own may read them."""
+    seen: int = 0
+    """The person's revision, for :class:`ChangePerson`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,6 +101,10 @@ class PersonList(Message):
     position: int = 0
     """In the reply to :class:`ListPersonalKeys`, the number of the directory's newest log entry."""
     single_copy: bool = False
+    outcome: str = ""
+    """In the reply to an action, ``done``, ``already`` or ``overtaken`` (:mod:`dcnr.people.actions`)."""
+    by: str = ""
+    """Code of what has overtaken the action."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,6 +132,8 @@ class RevokeJoinLink(Message):
     unconfirmed: bool = False
     """Whether that is done with those of them who are unconfirmed."""
     by: CallerKey = ""
+    seen: int = 0
+    """The link's ``seen`` in the caller's list. A removal is overtaken if the link's people have changed since; 0 = it never is."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,6 +144,8 @@ class JoinLinkInfo(Message):
     """Number of people who have used the link, including removed ones."""
     until_unix_s: float
     revoked: bool
+    seen: int = 0
+    """The revision of the link's people, for :class:`RevokeJoinLink`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,6 +156,10 @@ class JoinLinkList(Message):
     unix_s: float
     """The orchestrator's time, by which links expire."""
     single_copy: bool = False
+    outcome: str = ""
+    """In the reply to an action, ``done``, ``already`` or ``overtaken`` (:mod:`dcnr.people.actions`)."""
+    by: str = ""
+    """Code of what has overtaken the action."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from dcnr.errors import Refused, UnknownName, UsageError
@@ -11,14 +12,15 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.older import FindOlder, refuse_beside_older
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.people import joining, organizers
+from dcnr.people import joining, moderation, organizers, standing
+from dcnr.people.actions import Decision
 from dcnr.people.directory import Directory, Person
 from dcnr.people.log import Entry
 from dcnr.people.organizers import Actor
 from dcnr.people.votes import Votes
 from dcnr.protocol import messages as m
 
-_ORGANIZERS_ACTIONS = "confirm", "renew", "remove"
+_ORGANIZERS_ACTIONS = "confirm", "unconfirm", "renew", "remove"
 _PAGE = 100
 """Changes in one reply."""
 
@@ -34,40 +36,55 @@ class PeopleChanges:
     older: FindOlder
     """Returns the addresses of the store's orchestrators that know no organizers."""
 
-    async def commit(self, actor: Actor, decide: Callable[[Directory], Entry | None]) -> Directory:
-        """Appends a decision to the directory's log in the actor's name, if the actor may make it."""
+    async def act(self, actor: Actor, decide: Callable[[Directory], Decision]) -> dict[str, Any]:
+        """Appends a decision to the directory's log in the actor's name, if the actor may make it. Returns its outcome."""
         unix_s = self.effects.unix_s()
-        return await self.directory.commit(
+        return await self.directory.act(
             lambda directory: organizers.attributed(directory, decide(directory), actor, unix_s)
         )
 
-    async def change(self, message: m.ChangePerson, actor: Actor) -> Person:
+    async def change(self, message: m.ChangePerson, actor: Actor) -> tuple[Person, dict[str, Any]]:
+        """Returns the person, and the outcome."""
         name, digest = message.name, message.key_sha256
         if actor.organizer and message.action not in _ORGANIZERS_ACTIONS:
             raise Refused(f"an organizer may only {', '.join(_ORGANIZERS_ACTIONS)}")
-
-        def checked(directory: Directory) -> Directory:
-            if message.person and directory.find(name).id != message.person:
-                raise UnknownName(f"{name!r} was removed, and is now the name of somebody else")
-            return directory
-
         match message.action:
             case "add":
-                await self.commit(actor, lambda directory: directory.add(name, digest, self.effects.unix_s()))
+                outcome = await self.act(actor, lambda directory: directory.add(name, digest, self.effects.unix_s()))
             case "renew":
                 barred_vote = await self._barred_vote(actor)
-                await self.commit(actor, lambda directory: checked(directory).renew(name, digest, barred_vote))
+                outcome = await self._act_on(message, actor, lambda state: state.renew(name, digest, barred_vote))
                 # The new link goes to the person whom the actor means, whoever has typed the name.
-                await self.commit(actor, lambda directory: joining.confirm(checked(directory), name))
+                if not message.seen:
+                    await self._act_on(message, actor, lambda directory: joining.confirm(directory, name))
             case "confirm":
-                await self.commit(actor, lambda directory: joining.confirm(checked(directory), name))
+                outcome = await self._act_on(message, actor, lambda directory: joining.confirm(directory, name))
+            case "unconfirm":
+                outcome = await self._act_on(message, actor, lambda directory: standing.unconfirm(directory.find(name)))
             case "tie":
-                await self.directory.commit(lambda directory: directory.tie(name, message.invite))
+                outcome = await self.directory.act(lambda directory: directory.tie(name, message.invite))
             case "remove" | "purge":
                 return await self._remove(message, actor)
             case action:
-                raise UsageError(f"unknown action {action!r}: expected add, renew, tie, confirm, remove or purge")
-        return self.directory.state.find(name)
+                raise UsageError(
+                    f"unknown action {action!r}: expected add, renew, tie, confirm, unconfirm, remove or purge"
+                )
+        directory = self.directory.state
+        return directory.present_or_removed(message.person) or directory.find(name), outcome
+
+    async def _act_on(
+        self, message: m.ChangePerson, actor: Actor, decide: Callable[[Directory], Entry | None]
+    ) -> dict[str, Any]:
+        """Acts on the present person whom a request means, as the actor saw her."""
+
+        def checked(directory: Directory) -> Entry | None:
+            if message.person and directory.find(message.name).id != message.person:
+                raise UnknownName(f"{message.name!r} was removed, and is now the name of somebody else")
+            return decide(directory)
+
+        return await self.act(
+            actor, lambda state: standing.as_seen(state, message.person, message.seen, partial(checked, state))
+        )
 
     async def _barred_vote(self, actor: Actor) -> int:
         """Returns the vote in which a key that this actor renews cannot vote, because the actor sees the key; 0 = none."""
@@ -77,7 +94,7 @@ class PeopleChanges:
         await refuse_beside_older(self.older, "an organizer cannot renew a key during a vote")
         return running.number
 
-    async def _remove(self, message: m.ChangePerson, actor: Actor) -> Person:
+    async def _remove(self, message: m.ChangePerson, actor: Actor) -> tuple[Person, dict[str, Any]]:
         directory = await self.directory.fresh()
         if known := directory.people.get(message.person) or directory.removed.get(message.person):
             people = [known]
@@ -85,18 +102,27 @@ class PeopleChanges:
             raise UnknownName("there is no such person")
         else:
             people = directory.find_removable(message.name)
-        await self.commit(actor, lambda directory: directory.remove(people[0].id))
-        for person in people if message.action == "purge" else ():
-            await self.submissions.withdraw(person.id, None)
-        return people[0]
+        outcome = await self.act(actor, lambda directory: standing.remove(directory, people[0].id, message.seen))
+        for person in people if people[0].id in directory.removed else ():
+            if message.action == "purge":
+                await self.submissions.withdraw(person.id, None)
+            else:
+                await self._dequeue(person, actor)
+        return people[0], outcome
+
+    async def _dequeue(self, person: Person, actor: Actor) -> None:
+        """Takes a removed person's waiting submissions out of the queues. A repeated removal completes this."""
+        who = moderation.attribution(actor, self.effects.unix_s())
+        for submission in standing.left_waiting(await self.submissions.fresh(), person.id):
+            await self.submissions.log.commit(partial(standing.dequeue, id=submission.id, who=who))
 
     async def set_organizer(self, message: m.SetOrganizer, actor: Actor) -> Person:
         if message.organizer:
             await refuse_beside_older(self.older, "nobody can become an organizer")
-        directory = await self.commit(
+        await self.act(
             actor, lambda directory: organizers.appoint(directory, message.name, organizer=message.organizer)
         )
-        return directory.find(message.name)
+        return self.directory.state.find(message.name)
 
     async def history(self, before: int) -> dict[str, Any]:
         """Returns a page of the changes, the newest first. ``by`` is ``None`` for a producer or governor."""

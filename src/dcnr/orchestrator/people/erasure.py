@@ -64,8 +64,8 @@ class Erasure:
     async def _request(self, person: Person, stage: str) -> dict[str, Any]:
         if person is self._directory.state.owner:
             raise Refused("this needs a personal key", reason_code="not_a_person")
-        await self._directory.commit(lambda directory: directory.advance_erasure(person.id, stage))
-        return {"erasure": person.erasure}
+        outcome = await self._directory.act(lambda directory: erasure.request(directory, person.id, stage))
+        return {"erasure": person.erasure} | outcome
 
     @staticmethod
     def _erasable(directory: Directory) -> dict[str, Any]:
@@ -91,8 +91,8 @@ class Erasure:
         await refuse_beside_older(self.changes.older, "nobody can be erased")
         plan = await self.plans.of(person)
         plan.check(message.confirmed)
-        await self.changes.commit(actor, partial(Directory.advance_erasure, id=id, stage=BEGUN))
-        await self.changes.commit(actor, partial(Directory.remove, id=id))
+        await self.changes.act(actor, partial(Directory.advance_erasure, id=id, stage=BEGUN))
+        await self.changes.act(actor, partial(Directory.remove, id=id))
         while id not in (await self._submissions.fresh()).erased:  # Another orchestrator may log a last submission.
             await self._submissions.withdraw(id, None)
             await self._submissions.log.commit(partial(erasure.seal, person=id))

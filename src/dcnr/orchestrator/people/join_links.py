@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -14,10 +14,10 @@ from dcnr.orchestrator.people.gateways import link_url
 from dcnr.orchestrator.people.older import FindOlder, refuse_beside_older
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.people import joining
-from dcnr.people.directory import KEY_PREFIX, Directory, JoinLink
+from dcnr.people import joining, standing
+from dcnr.people.actions import outcome_of
+from dcnr.people.directory import KEY_PREFIX, Directory, JoinLink, Person
 from dcnr.people.organizers import Actor, may_change
-from dcnr.people.submission import APPROVED
 from dcnr.protocol import messages as m
 
 
@@ -35,45 +35,49 @@ class JoinLinks:
     async def create(self, message: m.CreateJoinLink, actor: Actor) -> m.JoinLinkList:
         await refuse_beside_older(self.older, "no link can be made")
         digest, unix_s = message.secret_sha256, self.effects.unix_s()
-        directory = await self.changes.commit(
+        outcome = await self.changes.act(
             actor, lambda directory: joining.create(directory, digest, message.uses, message.valid_s, unix_s)
         )
-        return self._listed([directory.links[joining.link_id(digest)]])
+        return replace(self._listed([self.directory.state.links[joining.link_id(digest)]]), **outcome)
 
     async def list(self) -> m.JoinLinkList:
         return self._listed((await self.directory.fresh()).links.values())
 
     async def revoke(self, message: m.RevokeJoinLink, actor: Actor) -> m.JoinLinkList:
         """Ends the link first, so that nobody joins while its people are removed. A repetition completes an interrupted request."""
-        id = joining.find(await self.directory.fresh(), message.link).id
-        removes = message.people or message.unconfirmed
-        directory = await self.changes.commit(actor, lambda directory: joining.revoke(directory, id, people=removes))
-        people = [
-            person.id
-            for person in directory.joined_by(id)
-            if removes and (person.unconfirmed or (message.people and may_change(actor, person)))
-        ]
+        directory = await self.directory.fresh()
+        link = joining.find(directory, message.link)
+
+        def is_leaving(person: Person) -> bool:
+            if person.unconfirmed:
+                return message.people or message.unconfirmed
+            return message.people and may_change(actor, person)
+
+        outcome = await self.changes.act(actor, lambda state: standing.revoke(state, link.id, message.seen, is_leaving))
+        people = [] if "by" in outcome else [person.id for person in directory.joined_by(link.id) if is_leaving(person)]
         for person in people:
             if person in directory.people:
-                await self.changes.commit(actor, partial(Directory.remove, id=person))
+                outcome = await self.changes.act(actor, partial(Directory.remove, id=person))
         state = await self.submissions.fresh()
         for person in people:
-            if ids := [one.id for one in state.by_author.get(person, {}).values() if one.status != APPROVED]:
+            own = state.by_author.get(person, {}).values()
+            if ids := [submission.id for submission in own if not standing.outlives_membership(submission)]:
                 await self.submissions.withdraw(person, ids)
-        return self._listed([directory.links[id]])
+        return replace(self._listed([directory.links[link.id]]), **outcome)
 
     async def join(self, message: m.JoinByLink) -> dict[str, Any]:
         secret, key, unix_s = message.secret, message.key, self.effects.unix_s()
         if not key.startswith(KEY_PREFIX):
             raise UsageError(f"expected a personal key, which begins with {KEY_PREFIX}")
         directory = await self.directory.fresh()
+        outcome = outcome_of(None)
         if directory.by_key(key) is None:
             link = joining.admitting(directory, secret, unix_s)
             if message.check_only:
                 return {"name": ""}
-            await self.directory.commit(lambda directory: joining.join(directory, secret, message.name, key, unix_s))
+            outcome = await self.directory.act(lambda state: joining.join(state, secret, message.name, key, unix_s))
             self.effects.emit("person_joined", None, {"link": link.id})
-        return {"name": directory.authenticate(key, community=True).name}
+        return {"name": directory.authenticate(key, community=True).name} | outcome
 
     def _listed(self, links: Iterable[JoinLink]) -> m.JoinLinkList:
         directory = self.directory.state
@@ -84,6 +88,7 @@ class JoinLinks:
                 joined=len(directory.joined_by(one.id)),
                 until_unix_s=one.until_unix_s,
                 revoked=one.revoked,
+                seen=standing.link_revision(directory, one.id),
             )
             for one in links
         )

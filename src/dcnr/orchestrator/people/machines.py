@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
 
 from dcnr.errors import Unavailable, UnknownName
 from dcnr.flow import Flow
@@ -18,6 +20,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.people import machines
 from dcnr.people.directory import Directory, Person
+from dcnr.people.log import Entry
 from dcnr.people.organizers import Actor, check_change
 from dcnr.protocol import messages as m
 from dcnr.trust.readers import GUEST
@@ -64,7 +67,7 @@ class Machines:
                 continue
             if self.community.reader(PeerId(lending.machine), invite) == GUEST:
                 await self.admissions.append({"peer": "*", "invite": invite, "undo": False})
-        if not (self.community.blocked or self.community.revoked or machines.removed_have_machines(directory)):
+        if not (self.community.blocked or self.community.revoked or machines.former_members_have_machines(directory)):
             return  # No copy can have lapsed, and finding them lists the store's invites.
         for copy in await self.admissions.copies():
             # An excluded copy deletes itself, and the winner of a race may have admitted its machine again.
@@ -72,13 +75,13 @@ class Machines:
                 await self.admissions.try_append({"peer": copy.peer, "invite": "", "undo": False})
 
     async def _has_lapsed(self, copy: StoreCopy) -> bool:
-        """Whether the machine of a copy is excluded, or has been left as a guest's by a removed person."""
+        """Whether the machine of a copy is excluded, or has been left as a guest's by a former member."""
         _, admitted_by = await self.admissions.member(copy.machine)
         invites = admitted_by, copy.invite
         if any(self.community.has_excluded(copy.machine, invite) for invite in invites):
             return True
         is_guests = self.community.reader(copy.machine, admitted_by) == GUEST
-        return is_guests and machines.is_of_removed(self.directory.state, copy.machine, invites)
+        return is_guests and machines.is_of_former_member(self.directory.state, copy.machine, invites)
 
     async def block(self, message: m.BlockPeer) -> m.PeerBlocked:
         """Blocks a machine, or admits it again together with its copy."""
@@ -111,21 +114,30 @@ class Machines:
             case m.LendMachine():
                 person = await self.confirmed(message.key)
                 created = await self.admissions.create_single(message.join_key, _LENDING_VALID_S)
-                await self.directory.commit(lambda directory: machines.lend(directory, person, created.invite))
-                return created
+                outcome = await self.directory.act(lambda directory: machines.lend(directory, person, created.invite))
+                return replace(created, **outcome)
             case m.DecideMachine(machine=machine, own=own):
                 person, invite = await self.confirmed(message.key), await self._invite_of(machine)
-                await self.directory.commit(lambda state: machines.decide(state, person, machine, invite, own=own))
-                return await self._own(person)
+                outcome = await self._act(
+                    message, lambda state: machines.decide(state, person, machine, invite, own=own)
+                )
+                return replace(await self._own(person), **outcome)
             case m.ListOwnMachines():
                 return await self._own(await self.confirmed(message.key))
             case m.ProposeMachine(machine=machine, name=name):
                 await self._invite_of(machine)
                 check_change(await self.directory.fresh(), actor)
-                await self.directory.commit(lambda directory: machines.propose(directory, machine, name))
-                return await self._all()
+                outcome = await self._act(message, lambda directory: machines.propose(directory, machine, name))
+                return replace(await self._all(), **outcome)
             case m.ListMachines():
                 return await self._all()
+
+    async def _act(
+        self, message: m.DecideMachine | m.ProposeMachine, decide: Callable[[Directory], Entry | None]
+    ) -> dict[str, Any]:
+        return await self.directory.act(
+            lambda directory: machines.as_seen(directory, message.machine, message.seen, partial(decide, directory))
+        )
 
     async def _invite_of(self, machine: PeerId) -> str:
         """Returns the invite with which a machine has joined. Raises :class:`UnknownName` if it has not, or is excluded."""
@@ -164,6 +176,7 @@ class Machines:
                 trusted=(self.community.reader(peer, invite) or GUEST).trusted,
                 owner=name_of(machines.owner_of(directory, peer)),
                 proposed_to=name_of(machines.proposed_to(directory, peer, invite)),
+                seen=machines.revision(directory, peer),
             )
             infos.append(info)
         return tuple(infos)

@@ -145,7 +145,8 @@ class People:
     async def _answer(self, message: m.Message, actor: Actor) -> m.Message | dict[str, Any]:
         match message:
             case m.ChangePerson():
-                return await self._list([await self._changes.change(message, actor)])
+                person, outcome = await self._changes.change(message, actor)
+                return replace(await self._list([person]), **outcome)
             case m.SetOrganizer():
                 return await self._list([await self._changes.set_organizer(message, actor)])
             case m.ListPeopleChanges(key=key, before=before):
@@ -188,12 +189,12 @@ class People:
                 return self._profile(await self._anybody(key))
             case m.SetConsent(key=key, named=named):
                 person = await self._confirmed(key)
-                await self.directory.commit(lambda directory: directory.consent(person, named))
-                return self._profile(person)
+                outcome = await self.directory.act(lambda directory: directory.consent(person, named))
+                return self._profile(person) | outcome
             case m.OpenQuestions(key=key, opened=opened):
                 person = await self._confirmed(key)
-                await self.directory.commit(lambda directory: directory.open_questions(person, opened))
-                return self._profile(person)
+                outcome = await self.directory.act(lambda directory: directory.open_questions(person, opened))
+                return self._profile(person) | outcome
             case m.SubmitExamples(key=key, examples=examples):
                 return await self.submissions.submit(await self._confirmed(key), examples)
             case m.SubmitQuestion(key=key, question=question):
@@ -362,6 +363,7 @@ class People:
                 link=one.link,
                 unconfirmed=one.unconfirmed,
                 organizer=one.organizer,
+                seen=self.directory.state.revision(one.id),
                 questions=None
                 if community is None
                 else questions_privacy(community.charter, one.id, one.opened_questions),

@@ -18,6 +18,7 @@ _ERASURE = {"": "takes back the request for erasure", "requested": "asks for era
 _SENTENCES = {
     ("directory", "add"): "{person} is added or confirmed",
     ("directory", "join"): "{person} joins by the link {link}",
+    ("directory", "unconfirm"): "the confirmation of {person} is taken back",
     ("directory", "renew"): "{person} gets a new key",
     ("directory", "remove"): "{person} is removed",
     ("directory", "tie"): "the machines of the invite {invite} are proposed to {person}",

@@ -110,7 +110,14 @@ async def _directory(own: Store, lacked: Sequence[str]) -> tuple[list[Entry], li
             refusals.append({"do": REFUSE, "key_sha256": key_sha256})
     for entry in (await _tail(own, lacked, SetAside.prefix())).values():
         refusals += [{"do": REFUSE, "key_sha256": key_sha256} for key_sha256 in entry.get("keys", ())]
-    return refusals, [entry for entry in tail.values() if entry["do"] != "gateway"]
+    decisions: list[Entry] = []
+    for entry in tail.values():
+        if entry["do"] == "unconfirm":  # It applies at once, so the confirmation that it undoes must not come after it.
+            undone = "add", entry.get("person")
+            decisions = [earlier for earlier in decisions if (earlier["do"], earlier.get("person")) != undone]
+        if entry["do"] != "gateway":
+            decisions.append(entry)
+    return refusals, decisions
 
 
 async def _submissions(own: Store, lacked: Sequence[str]) -> tuple[list[Entry], list[Entry]]:

@@ -173,6 +173,10 @@ export default {
     de: "Ohne den Namen: wann etwas eingereicht wurde, seine Prüfsumme und die Urteile und Stimmen der Person.",
   },
 
+  "failure.overtaken_erasure_begun": {
+    en: "An organizer has begun the erasure already.",
+    de: "Das Orga-Team hat schon mit dem Löschen begonnen.",
+  },
   "failure.erasure_waits": {
     en: "A training or a vote must end before this person can be erased.",
     de: "Ein Training oder eine Abstimmung muss enden, bevor diese Person gelöscht werden kann.",

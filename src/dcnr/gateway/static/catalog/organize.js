@@ -151,6 +151,26 @@ export default {
     de: "{by} hat {name} aus dem Orga-Team genommen.",
   },
 
+  "failure.overtaken_person_removed": {
+    en: "This person has been removed meanwhile. Nothing was changed.",
+    de: "Diese Person wurde inzwischen entfernt. Es wurde nichts geändert.",
+  },
+  "failure.overtaken_person_changed": {
+    en: "Another decision about this person came first, so nothing was changed. The Logbook shows it.",
+    de: "Eine andere Entscheidung über diese Person kam zuvor, deshalb wurde nichts geändert. Sie steht im Logbuch.",
+  },
+  "failure.overtaken_link_used": {
+    en: "The people of this link have changed meanwhile, so nothing was changed. Look at them again.",
+    de: "Die Beigetretenen haben sich inzwischen geändert, deshalb wurde nichts geändert. Sieh sie dir noch einmal an.",
+  },
+  "failure.overtaken_machine_decided": {
+    en: "Another decision about this computer came first, so nothing was changed.",
+    de: "Eine andere Entscheidung über diesen Rechner kam zuvor, deshalb wurde nichts geändert.",
+  },
+  "failure.overtaken_lending_ended": {
+    en: "This command has ended meanwhile. Get a new one.",
+    de: "Dieser Befehl gilt inzwischen nicht mehr. Hol dir einen neuen.",
+  },
   "failure.not_an_organizer": {
     en: "This is for organizers. Ask one of them.",
     de: "Das kann nur das Orga-Team. Frag dort nach.",

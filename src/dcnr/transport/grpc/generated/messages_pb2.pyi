@@ -234,18 +234,22 @@ class CreateCopyInvite(_message.Message):
     def __init__(self, valid_s: _Optional[float] = ..., join_key: _Optional[str] = ..., secret: _Optional[str] = ..., standby: _Optional[str] = ...) -> None: ...
 
 class InviteCreated(_message.Message):
-    __slots__ = ("invite", "join_key", "community", "addresses", "single_copy")
+    __slots__ = ("invite", "join_key", "community", "addresses", "single_copy", "outcome", "by")
     INVITE_FIELD_NUMBER: _ClassVar[int]
     JOIN_KEY_FIELD_NUMBER: _ClassVar[int]
     COMMUNITY_FIELD_NUMBER: _ClassVar[int]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
     invite: str
     join_key: str
     community: str
     addresses: _containers.RepeatedScalarFieldContainer[str]
     single_copy: bool
-    def __init__(self, invite: _Optional[str] = ..., join_key: _Optional[str] = ..., community: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., single_copy: _Optional[bool] = ...) -> None: ...
+    outcome: str
+    by: str
+    def __init__(self, invite: _Optional[str] = ..., join_key: _Optional[str] = ..., community: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., single_copy: _Optional[bool] = ..., outcome: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
 
 class RevokeInvite(_message.Message):
     __slots__ = ("invite", "members")
@@ -3202,20 +3206,22 @@ class Document(_message.Message):
     def __init__(self, json: _Optional[bytes] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class ChangePerson(_message.Message):
-    __slots__ = ("action", "name", "key_sha256", "invite", "person", "by")
+    __slots__ = ("action", "name", "key_sha256", "invite", "person", "by", "seen")
     ACTION_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_SHA256_FIELD_NUMBER: _ClassVar[int]
     INVITE_FIELD_NUMBER: _ClassVar[int]
     PERSON_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     action: str
     name: str
     key_sha256: str
     invite: str
     person: str
     by: str
-    def __init__(self, action: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., invite: _Optional[str] = ..., person: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
+    seen: int
+    def __init__(self, action: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., invite: _Optional[str] = ..., person: _Optional[str] = ..., by: _Optional[str] = ..., seen: _Optional[int] = ...) -> None: ...
 
 class ListPeople(_message.Message):
     __slots__ = ()
@@ -3246,14 +3252,16 @@ class LendMachine(_message.Message):
     def __init__(self, key: _Optional[str] = ..., join_key: _Optional[str] = ...) -> None: ...
 
 class DecideMachine(_message.Message):
-    __slots__ = ("key", "machine", "own")
+    __slots__ = ("key", "machine", "own", "seen")
     KEY_FIELD_NUMBER: _ClassVar[int]
     MACHINE_FIELD_NUMBER: _ClassVar[int]
     OWN_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     key: str
     machine: str
     own: bool
-    def __init__(self, key: _Optional[str] = ..., machine: _Optional[str] = ..., own: _Optional[bool] = ...) -> None: ...
+    seen: str
+    def __init__(self, key: _Optional[str] = ..., machine: _Optional[str] = ..., own: _Optional[bool] = ..., seen: _Optional[str] = ...) -> None: ...
 
 class ListOwnMachines(_message.Message):
     __slots__ = ("key",)
@@ -3262,40 +3270,48 @@ class ListOwnMachines(_message.Message):
     def __init__(self, key: _Optional[str] = ...) -> None: ...
 
 class ProposeMachine(_message.Message):
-    __slots__ = ("machine", "name")
+    __slots__ = ("machine", "name", "seen")
     MACHINE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     machine: str
     name: str
-    def __init__(self, machine: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
+    seen: str
+    def __init__(self, machine: _Optional[str] = ..., name: _Optional[str] = ..., seen: _Optional[str] = ...) -> None: ...
 
 class ListMachines(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class MachineInfo(_message.Message):
-    __slots__ = ("machine", "name", "connected", "trusted", "owner", "proposed_to")
+    __slots__ = ("machine", "name", "connected", "trusted", "owner", "proposed_to", "seen")
     MACHINE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     CONNECTED_FIELD_NUMBER: _ClassVar[int]
     TRUSTED_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
     PROPOSED_TO_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     machine: str
     name: str
     connected: bool
     trusted: bool
     owner: str
     proposed_to: str
-    def __init__(self, machine: _Optional[str] = ..., name: _Optional[str] = ..., connected: _Optional[bool] = ..., trusted: _Optional[bool] = ..., owner: _Optional[str] = ..., proposed_to: _Optional[str] = ...) -> None: ...
+    seen: str
+    def __init__(self, machine: _Optional[str] = ..., name: _Optional[str] = ..., connected: _Optional[bool] = ..., trusted: _Optional[bool] = ..., owner: _Optional[str] = ..., proposed_to: _Optional[str] = ..., seen: _Optional[str] = ...) -> None: ...
 
 class MachineList(_message.Message):
-    __slots__ = ("machines", "single_copy")
+    __slots__ = ("machines", "single_copy", "outcome", "by")
     MACHINES_FIELD_NUMBER: _ClassVar[int]
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
     machines: _containers.RepeatedCompositeFieldContainer[MachineInfo]
     single_copy: bool
-    def __init__(self, machines: _Optional[_Iterable[_Union[MachineInfo, _Mapping]]] = ..., single_copy: _Optional[bool] = ...) -> None: ...
+    outcome: str
+    by: str
+    def __init__(self, machines: _Optional[_Iterable[_Union[MachineInfo, _Mapping]]] = ..., single_copy: _Optional[bool] = ..., outcome: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
 
 class AnnounceGateway(_message.Message):
     __slots__ = ("url", "public", "server")
@@ -3308,7 +3324,7 @@ class AnnounceGateway(_message.Message):
     def __init__(self, url: _Optional[str] = ..., public: _Optional[bool] = ..., server: _Optional[str] = ...) -> None: ...
 
 class PersonInfo(_message.Message):
-    __slots__ = ("person", "name", "key_sha256", "added_unix_s", "named", "machines", "flops", "link", "unconfirmed", "organizer", "questions")
+    __slots__ = ("person", "name", "key_sha256", "added_unix_s", "named", "machines", "flops", "link", "unconfirmed", "organizer", "questions", "seen")
     PERSON_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_SHA256_FIELD_NUMBER: _ClassVar[int]
@@ -3320,6 +3336,7 @@ class PersonInfo(_message.Message):
     UNCONFIRMED_FIELD_NUMBER: _ClassVar[int]
     ORGANIZER_FIELD_NUMBER: _ClassVar[int]
     QUESTIONS_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     person: str
     name: str
     key_sha256: str
@@ -3331,10 +3348,11 @@ class PersonInfo(_message.Message):
     unconfirmed: bool
     organizer: bool
     questions: Privacy
-    def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: _Optional[bool] = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ..., link: _Optional[str] = ..., unconfirmed: _Optional[bool] = ..., organizer: _Optional[bool] = ..., questions: _Optional[_Union[Privacy, _Mapping]] = ...) -> None: ...
+    seen: int
+    def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: _Optional[bool] = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ..., link: _Optional[str] = ..., unconfirmed: _Optional[bool] = ..., organizer: _Optional[bool] = ..., questions: _Optional[_Union[Privacy, _Mapping]] = ..., seen: _Optional[int] = ...) -> None: ...
 
 class PersonList(_message.Message):
-    __slots__ = ("people", "url", "voting", "standby_urls", "preempts", "links", "server_urls", "single_copy", "position")
+    __slots__ = ("people", "url", "voting", "standby_urls", "preempts", "links", "server_urls", "single_copy", "position", "outcome", "by")
     PEOPLE_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     VOTING_FIELD_NUMBER: _ClassVar[int]
@@ -3344,6 +3362,8 @@ class PersonList(_message.Message):
     SERVER_URLS_FIELD_NUMBER: _ClassVar[int]
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
     people: _containers.RepeatedCompositeFieldContainer[PersonInfo]
     url: str
     voting: bool
@@ -3353,7 +3373,9 @@ class PersonList(_message.Message):
     server_urls: _containers.RepeatedScalarFieldContainer[str]
     single_copy: bool
     position: int
-    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: _Optional[bool] = ..., standby_urls: _Optional[_Iterable[str]] = ..., preempts: _Optional[bool] = ..., links: _Optional[_Iterable[str]] = ..., server_urls: _Optional[_Iterable[str]] = ..., single_copy: _Optional[bool] = ..., position: _Optional[int] = ...) -> None: ...
+    outcome: str
+    by: str
+    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: _Optional[bool] = ..., standby_urls: _Optional[_Iterable[str]] = ..., preempts: _Optional[bool] = ..., links: _Optional[_Iterable[str]] = ..., server_urls: _Optional[_Iterable[str]] = ..., single_copy: _Optional[bool] = ..., position: _Optional[int] = ..., outcome: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
 
 class CreateJoinLink(_message.Message):
     __slots__ = ("secret_sha256", "uses", "valid_s")
@@ -3370,42 +3392,50 @@ class ListJoinLinks(_message.Message):
     def __init__(self) -> None: ...
 
 class RevokeJoinLink(_message.Message):
-    __slots__ = ("link", "people", "unconfirmed", "by")
+    __slots__ = ("link", "people", "unconfirmed", "by", "seen")
     LINK_FIELD_NUMBER: _ClassVar[int]
     PEOPLE_FIELD_NUMBER: _ClassVar[int]
     UNCONFIRMED_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     link: str
     people: bool
     unconfirmed: bool
     by: str
-    def __init__(self, link: _Optional[str] = ..., people: _Optional[bool] = ..., unconfirmed: _Optional[bool] = ..., by: _Optional[str] = ...) -> None: ...
+    seen: int
+    def __init__(self, link: _Optional[str] = ..., people: _Optional[bool] = ..., unconfirmed: _Optional[bool] = ..., by: _Optional[str] = ..., seen: _Optional[int] = ...) -> None: ...
 
 class JoinLinkInfo(_message.Message):
-    __slots__ = ("link", "uses", "joined", "until_unix_s", "revoked")
+    __slots__ = ("link", "uses", "joined", "until_unix_s", "revoked", "seen")
     LINK_FIELD_NUMBER: _ClassVar[int]
     USES_FIELD_NUMBER: _ClassVar[int]
     JOINED_FIELD_NUMBER: _ClassVar[int]
     UNTIL_UNIX_S_FIELD_NUMBER: _ClassVar[int]
     REVOKED_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     link: str
     uses: int
     joined: int
     until_unix_s: float
     revoked: bool
-    def __init__(self, link: _Optional[str] = ..., uses: _Optional[int] = ..., joined: _Optional[int] = ..., until_unix_s: _Optional[float] = ..., revoked: _Optional[bool] = ...) -> None: ...
+    seen: int
+    def __init__(self, link: _Optional[str] = ..., uses: _Optional[int] = ..., joined: _Optional[int] = ..., until_unix_s: _Optional[float] = ..., revoked: _Optional[bool] = ..., seen: _Optional[int] = ...) -> None: ...
 
 class JoinLinkList(_message.Message):
-    __slots__ = ("links", "url", "unix_s", "single_copy")
+    __slots__ = ("links", "url", "unix_s", "single_copy", "outcome", "by")
     LINKS_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     UNIX_S_FIELD_NUMBER: _ClassVar[int]
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
     links: _containers.RepeatedCompositeFieldContainer[JoinLinkInfo]
     url: str
     unix_s: float
     single_copy: bool
-    def __init__(self, links: _Optional[_Iterable[_Union[JoinLinkInfo, _Mapping]]] = ..., url: _Optional[str] = ..., unix_s: _Optional[float] = ..., single_copy: _Optional[bool] = ...) -> None: ...
+    outcome: str
+    by: str
+    def __init__(self, links: _Optional[_Iterable[_Union[JoinLinkInfo, _Mapping]]] = ..., url: _Optional[str] = ..., unix_s: _Optional[float] = ..., single_copy: _Optional[bool] = ..., outcome: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
 
 class JoinByLink(_message.Message):
     __slots__ = ("secret", "key", "name", "check_only")
@@ -4212,14 +4242,16 @@ class GetErasurePlan(_message.Message):
     def __init__(self, name: _Optional[str] = ..., person: _Optional[str] = ...) -> None: ...
 
 class ErasePerson(_message.Message):
-    __slots__ = ("person", "confirmed", "by")
+    __slots__ = ("person", "confirmed", "by", "seen")
     PERSON_FIELD_NUMBER: _ClassVar[int]
     CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     person: str
     confirmed: _containers.RepeatedScalarFieldContainer[str]
     by: str
-    def __init__(self, person: _Optional[str] = ..., confirmed: _Optional[_Iterable[str]] = ..., by: _Optional[str] = ...) -> None: ...
+    seen: str
+    def __init__(self, person: _Optional[str] = ..., confirmed: _Optional[_Iterable[str]] = ..., by: _Optional[str] = ..., seen: _Optional[str] = ...) -> None: ...
 
 class CheckOrganizer(_message.Message):
     __slots__ = ()
