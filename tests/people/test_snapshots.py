@@ -38,7 +38,7 @@ def about_people(state, rng):
             lambda: joining.confirm(state, name),
             lambda: standing.unconfirm(state.find(name)),
             lambda: joining.revoke(state, joining.find(state, digest[:8]).id, people=rng.random() < 0.5),
-            lambda: state.renew(name, key, rng.randrange(2)),
+            *[lambda: state.renew(name, key, rng.randrange(2))] * 2,
             lambda: organizers.appoint(state, name, organizer=rng.random() < 0.7),
             lambda: state.remove(state.find(name).id),
             lambda: state.advance_erasure(
