@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import groupby, pairwise
 
 from dcnr.data.documents.indentation import ancestors, typed_indent
@@ -16,6 +17,10 @@ _NAME_CHARACTERS = 55
 """A longer line above an indented one may be wrapped, with a hanging indent."""
 _STEP_CHARACTERS = 16
 """A line that begins farther to the right of the one above it is centered, or in another column."""
+_LONE_ITEMS_MOST = 4
+"""More lines without members between two groups are rather paragraphs between two lists."""
+_CODE = re.compile(r"^[^\w\"“„«€$£§]|[={}\\]|::|</|\w_\w")
+"""Signs of code or markup, whose indentation makes no list."""
 
 
 def indented_lists(blocks: Iterable[Block]) -> list[Block]:
@@ -64,25 +69,41 @@ def _depths(lines: list[Block]) -> dict[int, int]:
     paths = list(ancestors(line.indent for line in lines))
     depths: dict[int, int] = {}
     for span in _spans(lines, paths):
-        indented = Counter(round(lines[index].indent) for index in span if paths[index])
-        if max(indented.values()) == 1:  # Centered lines all begin elsewhere.
+        members = [index for index in span if paths[index]]
+        # Centered lines all begin elsewhere, and a sentence that is indented alone is a quotation.
+        are_names = not any(lines[index].text.endswith(".") for index in members)
+        places = Counter((round(lines[index].indent), are_names or paths[index][-1]) for index in members)
+        if max(places.values()) == 1:
             continue
-        is_introduced = lines[span.start].text.endswith(":") and indented.total() == len(span) - 1
+        is_introduced = lines[span.start].text.endswith(":") and len(members) == len(span) - 1
         items = span[1:] if is_introduced else span
         depths |= {index: 1 + len(paths[index]) - len(paths[items.start]) for index in items}
     return depths
 
 
-def _spans(lines: list[Block], paths: list[list[int]]) -> Iterator[range]:
-    """Yields the runs of lines that begin with a group's name and end with a member of a group."""
+def _spans(lines: list[Block], paths: list[list[int]]) -> list[range]:
+    """Returns the runs of lines that begin with a group's name and end with a member of a group."""
     starts = [index for index, path in enumerate(paths) if not path]
-    groups = [range(start, end) for start, end in pairwise([*starts, len(lines)])]
-    for is_named, run in groupby(groups, lambda group: _is_named([lines[index] for index in group])):
-        if is_named and (nested := [group for group in run if len(group) > 1]):
-            yield range(nested[0].start, nested[-1].stop)
+    spans: list[range] = []
+    is_open = False
+    for start, end in pairwise([*starts, len(lines)]):
+        if not _is_group(lines[start:end]):
+            is_open = False
+        elif end > start + 1:
+            goes_on = is_open and start - spans[-1].stop <= _LONE_ITEMS_MOST
+            spans.append(range(spans.pop().start if goes_on else start, end))
+            is_open = True
+    return spans
 
 
-def _is_named(group: list[Block]) -> bool:
-    """Whether a line is a name and no sentence, and the lines that are indented below it keep close to it."""
-    is_name = len(group[0].text) <= _NAME_CHARACTERS and not group[0].text.endswith((".", ",", ";", "!"))
-    return is_name and all(line.indent - above.indent <= _STEP_CHARACTERS for above, line in pairwise(group))
+def _is_group(lines: list[Block]) -> bool:
+    """Whether a line is a name, and those that are indented below it, if any, are neither code nor wrapped prose."""
+    name = lines[0].text
+    is_sentence = name.endswith((".", ",", ";", "!")) or (name.endswith(":") and len(lines) == 1)
+    if is_sentence or len(name) > _NAME_CHARACTERS:
+        return False
+    for above, line in pairwise(lines):
+        is_wrapped = len(above.text) > _NAME_CHARACTERS and line.text[0].islower()
+        if is_wrapped or line.indent - above.indent > _STEP_CHARACTERS:
+            return False
+    return not any(_CODE.search(line.text) for line in lines)

@@ -1,4 +1,4 @@
-"""Finds the rows for which a label holds: a section's name above them, or a first cell that is typed only once."""
+"""Finds the rows for which a label holds: a section's name, a row below which they are indented, or a key typed once."""
 
 from __future__ import annotations
 
@@ -9,11 +9,14 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from dcnr.data.documents.doubts import lacks_text
-from dcnr.data.documents.table_headers import Row, filled, follows_gap, is_marked, texts
+from dcnr.data.documents.indentation import SLACK_CHARACTERS, ancestors
+from dcnr.data.documents.table_headers import Row, filled, follows_gap, is_marked, texts, value_kind
 from dcnr.documents.language.folding import fold_in_place
 from dcnr.documents.language.words import any_of, load
 
 UNGROUPED = "it is unclear to which group some rows of a table belong, so they name none"
+SECTION_CHARACTERS = 80
+"""Length limit of the name of a section or group, which each of its rows repeats."""
 _TOTAL = re.compile(any_of(load("tables")["totals"]))
 _AMOUNT = re.compile(r"[^\d-]*+(-?)\D*+(\d+(?:[,.' ]\d{3})*)(?:[.,](\d\d?))?\D*")
 _TIME = re.compile(r"(\d\d?)[:.h](\d\d)\b")
@@ -48,8 +51,18 @@ class Sections:
         self._earlier_sums.update(self._sums)
         self._name, self._last, self._sums = name, [], Counter()
 
-    def name_of(self, row: Row, *, is_last: bool) -> list[str]:
-        """Returns the name of the section to which the next row belongs, if any. ``is_last``: no row of that section follows."""
+    def pass_over(self, row: Row, *, ends_section: bool) -> None:
+        """Takes note of a row that gives no line, so that it leaves no gap."""
+        if ends_section:
+            self.begin([])
+        elif self._last:
+            self._last = row
+
+    def name_of(self, row: Row, *, is_last: bool, heads_group: bool) -> list[str]:
+        """Returns the name of the section to which the next row belongs, if any.
+
+        ``is_last``: no row of that section follows. ``heads_group``: rows are indented below it, so it is no total.
+        """
         name, last = self._name, self._last
         if not name:
             return []
@@ -58,7 +71,7 @@ class Sections:
         is_total = bool(last and any(self._earlier_sums.values())) and _is_sum(amounts, all_sums)
         # Round prices often happen to be the sum of those above them.
         may_be_total = is_total and is_last and row[0].text not in self._keys
-        if not may_be_total and not (last and _is_set_apart(row, last)):
+        if heads_group or not (may_be_total or (last and _is_set_apart(row, last))):
             self._keys.add(row[0].text)
             self._sums.update(amounts)
             self._last = row
@@ -78,6 +91,77 @@ def _is_set_apart(row: Row, above: Row) -> bool:
 def _reads_as_total(row: Row) -> bool:
     has_only_amounts = not row[0].text and len(_amounts(row)) == len(filled(row))
     return has_only_amounts or bool(_TOTAL.search(fold_in_place(filled(row)[0].text)))
+
+
+def indented_groups(rows: list[Row], doubts: set[str]) -> list[Row]:
+    """Returns for each row the cells below which it is indented, the outermost first."""
+    paths: list[Row] = [[] for _ in rows]
+    column = _indented_column(rows)
+    if column is None:
+        return paths
+    places = [at for at, row in enumerate(rows) if row[column].text]
+    keyed = [rows[at][column:] for at in places]
+    above = list(ancestors(row[0].indent for row in keyed))
+    if _has_names_below(keyed, above):
+        doubts.add(UNGROUPED)
+        return paths
+    heads = {path[-1] for path in above if path}
+    for index, path in enumerate(above):
+        if index and _reads_as_total(keyed[index]):
+            path = _groups_of_total(keyed, above, index)
+        elif path and keyed[index][0].header and not keyed[path[-1]][0].header and index not in heads:
+            path = path[:-1]  # A bold result, which accountants indent further than its terms.
+        names = [keyed[at][0] for at in path]
+        paths[places[index]] = [name for name in names if len(name.text) <= SECTION_CHARACTERS]
+        if len(paths[places[index]]) < len(names):
+            doubts.add(UNGROUPED)
+    for at, row in enumerate(rows[1:], 1):
+        if not row[column].text and not _reads_as_total(row):  # It continues the row above it.
+            paths[at] = paths[at - 1]
+    return paths
+
+
+def _indented_column(rows: list[Row]) -> int | None:
+    """Returns the column whose indentation groups the rows: the first, or the one beside a first column of codes."""
+    for column in range(min(2, len(rows[0])) if rows else 0):
+        keys = filled([row[column] for row in rows])
+        indents = {key.indent for key in keys}
+        if keys and max(indents) - min(indents) >= SLACK_CHARACTERS and not _is_padded(keys):
+            return column
+        if not all(any(map(str.isdecimal, key.text)) for key in keys):
+            break
+    return None
+
+
+def _is_padded(cells: Row) -> bool:
+    """Whether spaces only align cells on the right or center them."""
+    if not any(sum(map(str.isalpha, cell.text)) > len("EUR") or not value_kind(cell.text) for cell in cells):
+        return True
+    if len({cell.indent for cell in cells}) <= 2:  # Two lengths may end together by chance.
+        return False
+    edges = ([cell.indent + share * len(cell.text) for cell in cells] for share in (0.5, 1))
+    return any(max(edge) - min(edge) < 1 for edge in edges)
+
+
+def _has_names_below(rows: list[Row], above: list[list[int]]) -> bool:
+    """Whether groups may end with their names, as subtotals do, because indented rows come before any name."""
+    outermost = min(row[0].indent for row in rows)
+    return rows[0][0].indent - outermost >= SLACK_CHARACTERS and not above[-1] and any(above)
+
+
+def _groups_of_total(rows: list[Row], above: list[list[int]], index: int) -> list[int]:
+    """Returns the groups of a total, which accountants indent further than its terms, or less."""
+    path, before = above[index], above[index - 1]
+    if path[-1:] == [index - 1] and _amounts(rows[index - 1]):
+        return before
+    if len(before) > len(path) and not _amounts(rows[before[len(path)]]):
+        group, sums = before[: len(path) + 1], Counter[int]()
+        for at in range(group[-1], index):
+            if above[at] == group:
+                sums.update(_amounts(rows[at]))
+        if _is_sum(_amounts(rows[index]), sums):
+            return group
+    return path
 
 
 def with_keys(rows: list[Row], doubts: set[str]) -> list[Row]:

@@ -10,6 +10,8 @@ from itertools import groupby, pairwise
 
 from dcnr.data.documents.cell_colors import Paint, legend, meanings
 from dcnr.data.documents.doubts import COLORED_CELLS, LEFT_OUT, is_color_coded, is_colored, joined_note
+from dcnr.data.documents.indentation import SLACK_CHARACTERS
+from dcnr.data.documents.indented_lists import indented_lists
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.table_headers import is_column_name, value_kind
 from dcnr.data.documents.tables import Cell, check_slots, table_blocks
@@ -71,8 +73,8 @@ def extracted(sheets: list[Sheet], doubts: set[str]) -> Extracted:
             top, height = _visible(row, cell.rows, sheet.hidden_rows)
             left, width = _visible(column, cell.columns, sheet.hidden_columns)
             if height > 0 and width > 0:
-                rows.setdefault(top, {})[left] = Cell(
-                    cell.text.translate(BOXES), height, width, cell.header, cell.color
+                rows.setdefault(top, {})[left] = cell._replace(
+                    text=cell.text.translate(BOXES), rows=height, columns=width
                 )
             else:
                 doubts.add(HIDDEN)
@@ -80,7 +82,7 @@ def extracted(sheets: list[Sheet], doubts: set[str]) -> Extracted:
             for side in _side_by_side(band):
                 for table in _stacked(side):
                     blocks += table_blocks(_dense(table), doubts=doubts)
-    return Extracted(blocks, note=joined_note(doubts))
+    return Extracted(indented_lists(blocks), note=joined_note(doubts))
 
 
 def _read_colors(sheet: Sheet, doubts: set[str]) -> None:
@@ -145,6 +147,8 @@ def _continues(table: _Rows, band: _Rows) -> bool:
     columns, known = _columns(band), _columns(sample)
     if not columns - {min(known) - 1} <= known:  # The header's corner may be empty.
         return False
+    if body and _begins_group([cells for _, cells in band], body[-1], header):
+        return True
     if rest and (all(cell.header for cell in first.values()) or len(columns) == 2 < len(known)):
         return False
     if not body:
@@ -159,6 +163,13 @@ def _continues(table: _Rows, band: _Rows) -> bool:
     has_numbers = any(value_kind(cell.text) for cells in body[-1:] + rest for cell in cells.values())
     has_title = len(band[0][1]) == 1
     return not rest or all(cell.header for cell in header.values()) or not (has_names or has_numbers or has_title)
+
+
+def _begins_group(band: list[dict[int, Cell]], last: dict[int, Cell], header: dict[int, Cell]) -> bool:
+    """Whether rows begin with a name below which the next is indented, as the ``last`` row of the table above is."""
+    name, *members = (cells[min(cells)] for cells in (*band[:2], last))
+    is_outdented = all(member.indentation - name.indentation >= SLACK_CHARACTERS for member in members)
+    return is_outdented and set(header.values()).isdisjoint(cell for cells in band[:2] for cell in cells.values())
 
 
 def _side_by_side(rows: _Rows) -> Iterator[_Rows]:
@@ -196,7 +207,7 @@ def _dense(rows: _Rows) -> list[list[Cell]]:
                 cell = cells.get(column, Cell(""))
                 bottom, right = bisect_left(numbers, number + cell.rows), bisect_left(columns, column + cell.columns)
                 free_from[left:right] = [bottom] * (right - left)
-                dense[top].append(Cell(cell.text, bottom - top, right - left, cell.header, cell.color))
+                dense[top].append(cell._replace(rows=bottom - top, columns=right - left))
     runs = _runs({(number, cell.rows) for number, cells in rows for cell in cells.values()})
     gaps = [top for top, (above, number) in enumerate(pairwise(numbers), 1) if runs[above] != runs[number]]
     if len(gaps) < len(rows) / 2:  # More of them only space the rows.

@@ -6,14 +6,17 @@ import re
 from collections.abc import Iterator
 from functools import cache
 from html import escape
+from typing import NamedTuple
 
 from lxml.etree import _Element as Element
 
+from dcnr.data.documents.diagrams import Node, chart
 from dcnr.data.documents.doubts import is_white
 from dcnr.data.documents.equations import linear
 from dcnr.data.documents.office import OFF, ON, UNREAD, Package, cell, formatted, link, paragraph, table, tree, value
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.rendering import render
+from dcnr.data.documents.slide_connectors import connector
 from dcnr.data.documents.slide_layout import TextBox, arranged, bands, is_doubtful
 from dcnr.data.documents.typography import advance, bullet, in_font, integer, numeral
 
@@ -28,10 +31,25 @@ _X, _Y = "x", "y"
 _FOOTERS = "ftr", "dt", "sldNum"
 _LABEL_CHARACTERS = 60
 """Length limit of a text that may be the heading of another."""
+_ARROW_CHARACTERS = 30
+"""Length limit of the label of an arrow."""
+_STEP_CHARACTERS = 120
+"""A box with a longer text keeps its place, and only its first paragraph stands in the lines of a flow chart."""
 _DEFAULT_SIZE = 1800
 """PowerPoint's default font size, in hundredths of a point."""
+_CHARACTER_EMU, _LEVEL_EMU, _CELL_MARGIN_EMU = 63_500, 457_200, 91_440
+"""The width of a character, and PowerPoint's default indentation of a level and of a cell, in its unit of length."""
 _TYPED_GAP = re.compile(r"\t\s*| {4,}")
 _MIXED = "it is unclear which text belongs to which heading on slide {}"
+
+
+class _Line(NamedTuple):
+    """A paragraph of a shape or cell."""
+
+    label: str
+    depth: int
+    html: str
+    indent_emu: int
 
 
 def read_pptx(data: bytes) -> Extracted:
@@ -51,7 +69,7 @@ def read_pptx(data: bytes) -> Extracted:
         layout = related.get("slideLayout", "")
         templates = template(layout), template(package.related(layout).get("slideMaster", ""))
         slide = _Slide(*templates, size, number)
-        body = slide.shapes(root.find("cSld/spTree").xpath(_SHAPES))
+        body = slide.content(root.find("cSld/spTree"))
         for front, back in zip((root, templates[0]), templates, strict=True):  # Their own text counts once.
             if front.get("showMasterSp") in OFF or back in seen:
                 break
@@ -78,11 +96,45 @@ class _Slide:
     def __init__(self, layout: Element, master: Element, size: dict[str, int], number: int) -> None:
         self._layout, self._master, self._size, self._number = layout, master, size, number
         self.is_doubtful = False
+        self._charted: set[Element] = set()
+        """The shapes whose whole text is in the lines of the flow chart."""
+
+    def content(self, shape_tree: Element) -> str:
+        """Translates a slide's own shapes, and then the connections between them."""
+        connections = self._chart(shape_tree)
+        return self.shapes(shape_tree.xpath(_SHAPES)) + connections
+
+    def _chart(self, shape_tree: Element) -> str:
+        shapes = [
+            shape
+            for shape in shape_tree.xpath("(.//sp|.//cxnSp)[not(ancestor::Fallback)]")
+            if _role(shape) not in (*_TITLES, *_FOOTERS)
+            and not any(map(self._is_hidden, shape.xpath(".|ancestor::grpSp")))
+        ]
+        nodes, connectors, short = [], [], {}
+        for shape in shapes:
+            key, extents = value(shape, "*/cNvPr/@id"), self._extents(shape)
+            lines = [line.html for line in _paragraphs(shape, self._list_styles(shape))]
+            characters = len(value(shape, "normalize-space(txBody)"))
+            if characters <= _STEP_CHARACTERS:
+                short[key] = shape
+            html = " ".join(lines if key in short else lines[:1]).replace("<br/>", " ")
+            html = link(html, value(shape, "*/cNvPr/hlinkClick/@href"))
+            if line := connector(shape, extents[_X], extents[_Y]):
+                connectors.append(line)
+            if characters:
+                is_bare = bool(line) or _is_set(shape, "*/cNvSpPr/@txBox") or shape.find("spPr/noFill") is not None
+                nodes.append(Node(key, html, extents[_X], extents[_Y], is_bare and characters <= _ARROW_CHARACTERS))
+        html, ids = chart(nodes, connectors)
+        self._charted = {shape for key, shape in short.items() if key in ids}
+        return html
 
     def shapes(self, shapes: list[Element]) -> str:
         """Translates the shapes of a slide or group: the title first, the footers last, and the others in reading order."""
         titles, boxes, others = "", [], ""
         for shape in self._ungrouped(shapes):
+            if shape in self._charted:
+                continue
             if _role(shape) in _TITLES:
                 titles += self._shape(shape)
             elif _role(shape) in _FOOTERS or not value(shape, ".//t[normalize-space()]") or self._is_hidden(shape):
@@ -108,7 +160,7 @@ class _Slide:
     def _box(self, shape: Element, html: str = "") -> TextBox:
         text, extents = "".join(shape.xpath(".//t/text()")).strip(), self._extents(shape)
         is_single = len(shape.xpath(".//p[.//t[normalize-space()]]")) == 1
-        has_marker = any(label for label, _, _ in _paragraphs(shape, self._list_styles(shape)))
+        has_marker = any(line.label for line in _paragraphs(shape, self._list_styles(shape)))
         is_label = is_single and not has_marker and len(text) <= _LABEL_CHARACTERS
         emphasis = integer(value(shape, ".//rPr/@sz"), _DEFAULT_SIZE), _is_set(shape, ".//rPr/@b")
         columns = len(_TYPED_GAP.split(text)) if is_label else integer(value(shape, "txBody/bodyPr/@numCol"), 1)
@@ -156,7 +208,7 @@ class _Slide:
         lines = _paragraphs(shape, self._list_styles(shape)) if role != "sldNum" else []
         if role in _TITLES:
             is_cover = self._number == 1 and role == "ctrTitle"
-            text = paragraph(" ".join(content for _, _, content in lines), 1 if is_cover else _SLIDE_LEVEL)
+            text = paragraph(" ".join(line.html for line in lines), 1 if is_cover else _SLIDE_LEVEL)
         else:
             text = link(_joined(lines), value(shape, "*/cNvPr/hlinkClick/@href")) + "".join(
                 map(_table, shape.iter("tbl"))
@@ -190,16 +242,21 @@ def _cell(element: Element, is_header: bool) -> str:
         return ""
     rows, columns = integer(element.get("rowSpan"), 1), integer(element.get("gridSpan"), 1)
     fill = value(element, "tcPr/solidFill/*/@val").replace("bg1", "white")
-    return cell(_joined(_paragraphs(element, [])), rows, columns, fill, is_header)
+    content = _joined(_paragraphs(element, []), integer(value(element, "tcPr/@marL"), _CELL_MARGIN_EMU))
+    return cell(content, rows, columns, fill, is_header)
 
 
-def _joined(lines: list[tuple[str, int, str]]) -> str:
-    return "".join(paragraph(content, label=label, depth=depth) for label, depth, content in lines)
+def _joined(lines: list[_Line], margin_emu: int = 0) -> str:
+    return "".join(
+        paragraph(line.html, 0, line.label, line.depth, (margin_emu + line.indent_emu) / _CHARACTER_EMU)
+        for line in lines
+    )
 
 
-def _paragraphs(shape: Element, list_styles: list[Element]) -> list[tuple[str, int, str]]:
-    """Returns label, depth and HTML of the paragraphs of a shape or cell. ``list_styles`` begin with the one that prevails."""
-    lines = []
+def _paragraphs(shape: Element, list_styles: list[Element]) -> list[_Line]:
+    """Returns the paragraphs of a shape or cell. ``list_styles`` begin with the one that prevails."""
+    lines: list[_Line] = []
+    is_in_list = False
     counts: dict[int, int] = {}
     sequences: dict[int, tuple[str, int]] = {}
     for element in shape.xpath("txBody/p[.//t[text()]]"):
@@ -225,7 +282,10 @@ def _paragraphs(shape: Element, list_styles: list[Element]) -> list[tuple[str, i
         else:
             label = ""
         defaults = [default for level in reversed(levels) for default in level.iterfind("defRPr")]
-        lines.append((label, depth + 1 if label else depth, "".join(_run(run, defaults) for run in element)))
+        margin = integer(value(element, "pPr/@marL"), depth * _LEVEL_EMU) + integer(value(element, "pPr/@indent"))
+        html = "".join(_run(run, defaults) for run in element)
+        is_in_list = is_in_list or bool(label)  # Otherwise only the indentation shows the level.
+        lines.append(_Line(label, (depth + 1 if label else depth) if is_in_list else 0, html, margin))
     return lines
 
 

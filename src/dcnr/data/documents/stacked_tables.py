@@ -11,11 +11,13 @@ from dcnr.data.documents.table_headers import (
     SAMPLE_ROWS,
     WORD_SHAPES,
     Row,
+    contradicts_mark,
     filled,
     follows_gap,
     header_depth,
     is_column_name,
     is_guessed_header,
+    is_indented,
     is_marked,
     is_value_word,
     shape,
@@ -48,10 +50,10 @@ def stacked_tables(titles: list[Row], grid: list[Row]) -> Iterator[Part]:
     """Yields the tables of a grid. ``titles`` are the rows above it."""
     depth = header_depth(grid)
     if not depth or len(grid[0]) == 1:
-        yield Part(titles, grid, depth)
+        yield Part(titles, grid, depth, not depth and contradicts_mark(grid))
         return
     start, top, has_title = 0, depth, bool(titles)
-    is_doubtful = depth == 1 and is_guessed_header(grid)
+    is_doubtful = depth == 1 and not is_marked(grid[0]) and is_guessed_header(grid)
     table = _Table(grid[:depth])
     for number in range(depth, len(grid) - 1):
         if number < start + depth:
@@ -116,6 +118,8 @@ class _Table:
         """Returns whether a row is a new header. That takes both the content of a header and a sign of a new beginning."""
         if not self.first_row or filled(row) == row[:1] or self.repeats_header(row):
             return _Verdict.DATA
+        if is_indented(above, row) and is_indented(below[0], row) and row[0].text not in self._names[0]:
+            return _Verdict.DATA  # The next group.
         is_bold = is_marked(row) and not is_marked(self.first_row)
         # Where the first header is bold, an empty row alone does not announce another one.
         has_gap = follows_gap(row, above) and not is_marked(self._header[0])

@@ -8,6 +8,7 @@ from functools import lru_cache
 from itertools import pairwise
 from statistics import mode
 
+from dcnr.data.documents.indentation import SLACK_CHARACTERS
 from dcnr.documents.language.dates import WEEKDAYS, month_number
 from dcnr.documents.language.folding import fold_in_place
 from dcnr.documents.language.words import any_of, load
@@ -46,6 +47,8 @@ class Slot:
     bottom: int = 0
     top: int = 0
     color: str = ""
+    indent: float = 0
+    is_flagged: bool = False
 
 
 Row = list[Slot]
@@ -71,11 +74,26 @@ def follows_gap(row: Row, above: Row) -> bool:
     return max(slot.top for slot in row) > max(slot.bottom for slot in above)
 
 
+def is_indented(row: Row, above: Row) -> bool:
+    return bool(row[0].text and above[0].text) and row[0].indent - above[0].indent >= SLACK_CHARACTERS
+
+
+def _names_group(grid: list[Row]) -> bool:
+    """Whether the first row is the name of one of several groups, below each of which rows are indented."""
+    if len(filled(grid[0])) > 1 or len(grid) == 1 or not is_indented(grid[1], grid[0]):
+        return False
+    return any(is_indented(row, above) and not is_indented(above, grid[0]) for above, row in pairwise(grid[1:]))
+
+
 def title_depth(grid: list[Row]) -> int:
     """Returns the number of rows above the header: those of one cell, and half-empty ones above a complete header."""
     start = next((number for number, row in enumerate(grid) if len(filled(row)) > 1), 0)
     if start and not grid[start - 1][0].text and all(texts(grid[start - 1][1:])):
         return start - 1  # The only name beside an empty corner.
+    if start and _names_group(grid[start - 1 :]):
+        while start > 1 and is_indented(grid[start - 1], grid[start - 2]):
+            start -= 1
+        return start - 1
     for number, row in enumerate(grid[start : start + _DEPTH_MOST], start):
         if len(row) - row.count(EMPTY) <= max(2, len(row) / 2) < len(row) and not all(texts(row[1:])):
             continue
@@ -94,11 +112,13 @@ def has_values(row: Row) -> bool:
 
 def header_depth(grid: list[Row], *, begins_with_header: bool = False) -> int:
     """Returns the number of header rows, which is 0 for a table such as a key-value list."""
+    if _names_group(grid) or (grid[1:] and len(grid[0]) > 1 == len(filled(grid[0])) and _names_group(grid[1:])):
+        return 0
     grid = grid[:SAMPLE_ROWS]
     if any(sum(slot.text.endswith(":") for slot in filled(row)) > 1 for row in grid[1:_DEPTH_MOST]):
         return 0  # A form, which has labels in many rows.
     marks_differ = not all(map(is_marked, grid))
-    is_known = begins_with_header or (marks_differ and is_marked(grid[0]))
+    is_known = begins_with_header or (marks_differ and is_marked(grid[0]) and not contradicts_mark(grid))
     if len(grid) == 1 or not (is_known or _reads_as_header(grid[0], grid[1:])):
         return 0
     if not is_known and not is_marked(grid[0]) and all(row[0].header for row in grid):
@@ -113,18 +133,56 @@ def header_depth(grid: list[Row], *, begins_with_header: bool = False) -> int:
         lacks_key = not row[0].text and all(other[0].text for other in below)
         differs = not above[0].text or (has_values(below[0]) and not has_values(row))
         is_balance = row[0].text and {value_kind(slot.text) for slot in beside_corner} == {_NUMBER_KIND}
-        is_bold = marks_differ and is_marked(row) and not is_balance
-        if not (has_units or (lacks_key and differs) or _subdivides(row, above) or is_bold):
+        # Below a complete header, bold type may as well stress the first record.
+        completes = not row[0].text or len(filled(above)) < len(above) or _names_values(row, below)
+        is_bold = marks_differ and is_marked(row) and not is_balance and completes and not is_indented(below[0], row)
+        is_second_level = _subdivides(row, above) or _names_columns(row, above, below)
+        if not (has_units or (lacks_key and differs) or is_second_level or is_bold):
             break
         depth += 1
     return depth
 
 
-def is_guessed_header(grid: list[Row]) -> bool:
-    """Whether only its position speaks for the first row as the header, as in a table of names."""
+def contradicts_mark(grid: list[Row]) -> bool:
+    """Whether the first row is marked as the header, but has the content of a record."""
     row, *below = grid[:SAMPLE_ROWS]
-    words = re.findall(r"[\w-]+", " ".join(texts(row)))
-    if is_marked(row) or not row[0].text or any(map(is_column_name, words)) or _is_series(row[-2].text, row[-1].text):
+    if not below or not row[0].text or not is_marked(row) or all(map(is_marked, below)):
+        return False
+    if any(map(is_column_name, _words(row[1:]))) or _reads_as_header(row, below) or _counts_up(row):
+        return False
+    are_labels = all(other[0].text.endswith(":") for other in (row, *below)) and not row[-1].text.endswith(":")
+    has_value = has_values(row) or _is_series(row[0].text, below[0][0].text)
+    is_priced = len(row) == 2 and is_value_word(row[1].text) and any(map(has_values, below))
+    return are_labels or is_priced or (has_value and _has_data(row, below))
+
+
+def _counts_up(row: Row) -> bool:
+    """Whether three or more integers rise evenly beside a row's corner, as sizes or years do."""
+    cells = texts(row[1:])
+    if not cells[2:] or not all(text.isdecimal() and len(text) <= len("2000") for text in cells):
+        return False
+    steps = {int(second) - int(first) for first, second in pairwise(cells)}
+    return len(steps) == 1 and min(steps) > 0
+
+
+def _words(row: Row) -> list[str]:
+    return re.findall(r"[\w-]+", " ".join(texts(row)))
+
+
+def rests_on_flag(grid: list[Row]) -> bool:
+    """Whether only a flag speaks for the first row as the header."""
+    row, *below = grid[:SAMPLE_ROWS]
+    if not all(slot.is_flagged for slot in filled(row)) or any(map(is_column_name, _words(row[1:]))):
+        return False
+    kinds = {value_kind(other[-1].text) for other in below}
+    has_mixed_values = len(row) == 2 and len(kinds) > 1 and not _reads_as_header(row, below)
+    return has_mixed_values or (len(row) > 1 and is_guessed_header(grid))
+
+
+def is_guessed_header(grid: list[Row]) -> bool:
+    """Whether nothing in its content speaks for the first row as the header, as in a table of names."""
+    row, *below = grid[:SAMPLE_ROWS]
+    if not row[0].text or any(map(is_column_name, _words(row))) or _is_series(row[-2].text, row[-1].text):
         return False
     for column, slot in enumerate(row):
         values = texts(filled([other[column] for other in below]))
@@ -240,6 +298,23 @@ def value_kind(text: str) -> str:
 
 def _repeats_names(row: Row) -> bool:
     return len(set(texts(filled(row)))) < len(filled(row))
+
+
+def _names_values(row: Row, below: list[Row]) -> bool:
+    """Whether a row has only words, of which one stands above a column of numbers, dates or addresses."""
+    if has_values(row) or any(map(is_value_word, texts(row))):
+        return False
+    columns = (texts(filled(list(column))) for slot, *column in zip(row, *below, strict=True) if slot.text)
+    return any(sum(map(bool, map(value_kind, column))) > len(column) / 2 for column in columns)
+
+
+def _names_columns(row: Row, above: Row, below: list[Row]) -> bool:
+    """Whether the row above leaves columns without a name of their own, and the content of a full row supplies them."""
+    if len(filled(above[1:])) == len(above) - 1 and above[0] is not above[min(1, len(above) - 1)]:
+        return False
+    if len(filled(row)) < len(row) or has_values(row):
+        return False
+    return _names_values(row, below) or sum(any(map(is_column_name, _words([slot]))) for slot in row) > 1
 
 
 def _subdivides(row: Row, above: Row) -> bool:

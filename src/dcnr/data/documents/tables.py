@@ -9,8 +9,9 @@ from itertools import groupby
 from typing import NamedTuple
 
 from dcnr.data.documents.cell_colors import UNEXPLAINED, has_color_code
+from dcnr.data.documents.indentation import typed_indent
 from dcnr.data.documents.passages import Block, clean
-from dcnr.data.documents.row_groups import Sections, with_keys
+from dcnr.data.documents.row_groups import SECTION_CHARACTERS, Sections, indented_groups, with_keys
 from dcnr.data.documents.stacked_tables import Part, stacked_tables
 from dcnr.data.documents.table_headers import (
     EMPTY,
@@ -20,6 +21,7 @@ from dcnr.data.documents.table_headers import (
     filled,
     has_values,
     is_marked,
+    rests_on_flag,
     texts,
     title_depth,
 )
@@ -28,6 +30,7 @@ from dcnr.documents.language.sentences import CELL_SEPARATOR
 from dcnr.errors import InvalidData
 
 UNNAMED = "it is unclear whether a row of a table is a header, so the rows below it have no column names"
+FLAGGED = "the first row of a table was read as its header, but may be a row like the others"
 SLOTS_MOST = 2_000_000
 """Limit of a table's rows times its columns."""
 _NOTE = re.compile(
@@ -35,8 +38,6 @@ _NOTE = re.compile(
 )
 """A footnote, a labelled remark, a sentence or a unit."""
 _BREAK_BETWEEN_DIGITS = re.compile(r"\n(?<=\d\n)(?=\d)")
-_SECTION_CHARACTERS = 80
-"""Length limit of a section's name, which each of its rows repeats."""
 
 
 class Cell(NamedTuple):
@@ -52,6 +53,10 @@ class Cell(NamedTuple):
     is_flagged: bool = False
     """Whether only a flag makes it a header. Many programs set that for every first row."""
 
+    @property
+    def indentation(self) -> float:
+        return self.indent + typed_indent(self.text)
+
 
 def table_blocks(
     rows: Sequence[Sequence[Cell]], caption: str = "", page: int = 0, doubts: set[str] | None = None
@@ -62,7 +67,8 @@ def table_blocks(
     """
     grid = _grid(rows)
     if all(len(filled(row)) == 1 for row in grid) and not any(map(is_marked, grid[:1])):  # A frame around prose.
-        return [Block(text, page=page) for text in (caption, *(cell.text for row in rows for cell in row)) if text]
+        cells = Cell(caption), *(cell for row in rows for cell in row)
+        return [Block(cell.text, page=page, indent=cell.indent) for cell in cells if cell.text]
     start = title_depth(grid)
     end = len(grid)
     while end > start + 1 and _is_note(grid[end - 1]):
@@ -79,6 +85,8 @@ def table_blocks(
 def _part_blocks(part: Part, caption: str, page: int, doubts: set[str]) -> list[Block]:
     if part.is_doubtful:
         doubts.add(UNNAMED)
+    elif part.depth == 1 and rests_on_flag(part.rows):
+        doubts.add(FLAGGED)
     if has_color_code(part.rows[max(1, part.depth) :]):
         doubts.add(UNEXPLAINED)
     caption = clean("\n".join([caption, *(CELL_SEPARATOR.join(texts(filled(row))) for row in part.titles)]))
@@ -109,7 +117,8 @@ def _grid(rows: Sequence[Sequence[Cell]]) -> list[Row]:
                 column = slots[column].right
             text = _BREAK_BETWEEN_DIGITS.sub("; ", clean(cell.text)).replace("\n", " ")
             right, bottom = column + max(1, cell.columns), number + max(1, cell.rows)
-            slots[column] = Slot(text, cell.header, column, right, bottom, number, cell.color)
+            place = column, right, bottom, number
+            slots[column] = Slot(text, cell.header, *place, cell.color, cell.indentation, cell.is_flagged)
         above = list(slots.values())
         check_slots(len(placed) * len(above))
         if any(clean(cell.text) for cell in cells):
@@ -154,20 +163,29 @@ def _lines(grid: list[Row], depth: int, doubts: set[str]) -> Iterator[str]:
     names = column_names(grid[:depth], len(grid[0]))
     header = [texts(row) for row in grid[:depth]]
     body = [row for row in grid[depth:] if texts(row) not in header]
-    is_divider = _dividers(body)
-    records = [row for row, divides in zip(body, is_divider, strict=True) if not divides]
+    paths, is_divider = indented_groups(body, doubts), _dividers(body)
+    groups = {slot for path in paths for slot in path}
+    records = [row for row, divides in zip(body, is_divider, strict=True) if not (divides or _is_name(row, groups))]
     if any(name and not any(row[column].text for row in records) for column, name in enumerate(names)):
         yield CELL_SEPARATOR.join(filter(None, names))  # No row would name the empty column.
     keyed = iter(with_keys(records, doubts) if depth else records)
     sections = Sections(doubts)
-    for row, divides, next_divides in zip(body, is_divider, [*is_divider[1:], True], strict=False):
-        if not divides:
-            yield CELL_SEPARATOR.join([*sections.name_of(row, is_last=next_divides), *_fields(next(keyed), names)])
-        elif (is_divider[0] or row[0].header) and not next_divides and len(row[0].text) <= _SECTION_CHARACTERS:
+    for row, path, divides, next_divides in zip(body, paths, is_divider, [*is_divider[1:], True], strict=False):
+        if _is_name(row, groups):  # Its members repeat it.
+            sections.pass_over(row, ends_section=divides)
+        elif not divides:
+            section = sections.name_of(row, is_last=next_divides, heads_group=not groups.isdisjoint(row))
+            yield CELL_SEPARATOR.join([*section, *texts(path), *_fields(next(keyed), names)])
+        elif (is_divider[0] or row[0].header) and not next_divides and len(row[0].text) <= SECTION_CHARACTERS:
             sections.begin([row[0].text])
         else:  # A remark, such as "Lunch break", says nothing about the rows below it.
             sections.begin([])
             yield row[0].text
+
+
+def _is_name(row: Row, groups: set[Slot]) -> bool:
+    """Whether a row has nothing but the name of one of the ``groups``."""
+    return not groups.isdisjoint(row) and len(filled(row)) == 1
 
 
 def _fields(row: Row, names: list[str]) -> list[str]:

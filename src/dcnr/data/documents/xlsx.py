@@ -26,7 +26,7 @@ from dcnr.data.documents.number_formats import shown
 from dcnr.data.documents.office import ON, Package, check_entities
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.tables import Cell
-from dcnr.data.documents.typography import in_font, script
+from dcnr.data.documents.typography import in_font, integer, script
 
 _EMPTY_ROWS = rb"(?:<row [^>]*+>(?:(?<=/>)|(?:<c [^>]*+>(?:(?<=/>)|</c>))*+</row>)\s*(?=<row r=)){1,1000}"
 """Rows that only have styles, before a row that states its number. A million take long to parse."""
@@ -42,6 +42,8 @@ _FORMATS = {
 _FOREIGN_NAMES = re.compile(r"(?i)\[\$-(?!\w*09\]|F800|en|x-).*(mmm|ddd)")
 """A date format with names in a stated language. The ids of English end in 09, and F800 is the reader's language."""
 _LINK_FORMULA = re.compile(r'(?i)HYPERLINK\("([^"]+)"\s*,')
+_INDENT_CHARACTERS = 3
+"""Width of one step of a cell's indentation."""
 _WHITES = {"theme": "0"}, {"indexed": "1"}, {"indexed": "9"}
 _UNREAD = {"drawing": sheets.DRAWINGS, "ctrlProp": sheets.DRAWINGS, "comments": sheets.COMMENTS}
 """The doubt for each type of a sheet's related parts."""
@@ -54,6 +56,7 @@ class _Style(NamedTuple):
     font: str = ""
     color: str = ""
     fill: str = ""
+    indent: int = 0
 
 
 def read_xlsx(data: bytes) -> Extracted:
@@ -119,7 +122,10 @@ class _Workbook:
         styles = {}
         for number, one in enumerate(root.iterfind("cellXfs/*")):
             font, code, fill = (int(one.get(name, 0)) for name in ("fontId", "numFmtId", "fillId"))
-            styles[number] = fonts.get(font, _Style())._replace(code=codes.get(code), fill=fills.get(fill, ""))
+            indent = _INDENT_CHARACTERS * integer(one.xpath("string(alignment[not(@horizontal='right')]/@indent)"))
+            styles[number] = fonts.get(font, _Style())._replace(
+                code=codes.get(code), fill=fills.get(fill, ""), indent=indent
+            )
         return styles
 
     def _sheet(self, name: str, path: str) -> sheets.Sheet:
@@ -164,7 +170,8 @@ class _Workbook:
             if text := self._text(cell, style) if len(cell) else "":
                 if formula := _LINK_FORMULA.match(cell.findtext("{*}f", "")):
                     text += self._links.suffix(formula[1], text)
-                sheet.add(row, column, Cell(text, header=style.bold, color=cell_color(style.fill, style.color)))
+                color = cell_color(style.fill, style.color)
+                sheet.add(row, column, Cell(text, header=style.bold, color=color, indent=style.indent))
                 if is_white(style.color) and not is_colored(style.fill):
                     self._doubts.add(WHITE_TEXT)
             paints.append(Paint(range(column, column + 1), text, style.fill))

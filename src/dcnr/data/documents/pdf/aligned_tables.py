@@ -9,7 +9,7 @@ from itertools import pairwise
 from statistics import median, median_high
 
 from dcnr.data.documents.pdf.graphics import between
-from dcnr.data.documents.pdf.layout import Line, Rule, Span, Table, by_baseline, cell
+from dcnr.data.documents.pdf.layout import ALIGNMENT_POINTS, Line, Rule, Span, Table, by_baseline, cell, is_left_aligned
 from dcnr.data.documents.tables import Cell
 
 _Column = tuple[float, float]
@@ -34,7 +34,6 @@ _TIGHT_SHARE = 0.9
 """Lines that are closer than this share of the usual distance between rows belong to one row."""
 _HEADING_SIZE = 1.15
 _WIDE_GAP_EM = 1.5
-_ALIGNMENT_POINTS = 2
 _MISFIT_SHARE = 0.25
 """If a greater share of its spans fits no column, a region is not read as a table."""
 
@@ -192,7 +191,8 @@ def _table(lines: list[Line], rules: list[Rule], continued: list[_Column]) -> Ta
     is_list = any(len(column) > 1 and all(_BULLET.fullmatch(one.text) for one in column) for column in members)
     if len(columns) < 2 or is_list:
         return _DOUBT if len(content) > 2 or (content and members[-1] not in content) else None
-    rows = [_cells(row, columns) for row in records]
+    edges = [left if is_left_aligned(own) else None for (left, _), own in zip(columns, members, strict=True)]
+    rows = [_cells(row, columns, edges) for row in records]
     is_merged = any(one.columns > 1 for row in rows for one in row if sum(bool(other.text) for other in row) > 1)
     is_unnamed = len(columns) > 2 and not continued and not all(one.text for one in rows[0][1:])
     return Table(rows, spans, columns, uncertain=is_merged or is_unnamed)
@@ -208,7 +208,7 @@ def _aligned(column: list[Span]) -> int:
     aligned: set[int] = set()
     for edges in zip(*((one.left, one.right, one.center[0]) for one in column), strict=True):
         for first, second in pairwise(sorted(range(len(edges)), key=edges.__getitem__)):
-            if edges[second] - edges[first] < _ALIGNMENT_POINTS:
+            if edges[second] - edges[first] < ALIGNMENT_POINTS:
                 aligned |= {first, second}
     return len(aligned)
 
@@ -240,7 +240,7 @@ def _rows(lines: list[Line], columns: list[_Column], rules: list[Rule]) -> list[
     return rows
 
 
-def _cells(spans: list[Span], columns: list[_Column]) -> list[Cell]:
+def _cells(spans: list[Span], columns: list[_Column], edges: list[float | None]) -> list[Cell]:
     starting, ends = defaultdict(list), list(range(1, len(columns) + 1))
     for span in spans:
         touched = _touched(span, columns) or [0]
@@ -249,6 +249,7 @@ def _cells(spans: list[Span], columns: list[_Column]) -> list[Cell]:
     cells, start = [], 0
     while start < len(columns):
         end = ends[start]
-        cells.append(cell([span for at in range(start, end) for span in starting[at]], columns=end - start))
+        inside = [span for at in range(start, end) for span in starting[at]]
+        cells.append(cell(inside, columns=end - start, edge=edges[start]))
         start = end
     return cells

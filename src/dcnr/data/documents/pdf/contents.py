@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import groupby
 
+from dcnr.data.documents.indentation import ancestors
 from dcnr.data.documents.passages import Block
 from dcnr.data.documents.pdf.aligned_tables import aligned_tables
 from dcnr.data.documents.pdf.bidi import is_right_to_left
@@ -100,12 +101,16 @@ def continuation(
     """Returns the blocks of ``rows``, which have the header of the rows on their table's ``first`` page, and follow ``last``.
 
     If ``rows`` have a header of their own, they become the end of ``first``, because later pages need it.
+    So do the rows below which those of the next page may be indented.
     """
     before, whole = table_blocks(first), table_blocks(first + rows, page=page, doubts=doubts)
     earlier = Counter(block.text for block in before)
     has_new_header = sum(block.row == 1 for block in whole) > sum(block.row == 1 for block in before)
+    keyed = [row for row in first + rows if row and row[0].text and row != first[0]]
     if has_new_header:
         first[_KEPT_ROWS:] = rows
+    elif any(paths := list(ancestors(row[0].indent for row in keyed))):
+        first += [keyed[at] for at in (*paths[-1], len(keyed) - 1) if any(keyed[at] is row for row in rows)]
     blocks: list[Block] = []
     for block in whole:
         earlier[block.text] -= 1

@@ -25,6 +25,8 @@ _WHITE = 255
 _LEAST_CONTRAST = 12
 _RENDERED_PIXELS = 1000
 _CHECKBOX_POINTS = 6, 16
+_ARROWHEAD_POINTS = 2, 20
+_TRIANGLE_CORNERS = 3
 
 
 def with_addresses(function: Any, result: Any, *more: Any) -> Callable[..., Any]:
@@ -59,6 +61,8 @@ class Graphics:
         self._areas: list[_Area] = []
         self._squares: list[Box] = []
         self._ticks: list[Box] = []
+        self._arrowheads: list[Box] = []
+        self._line_ends: list[tuple[float, float]] = []
         self._color = [ctypes.c_uint() for _ in "RGBA"]
         self._read([_page_object(page.raw, n) for n in range(raw.FPDFPage_CountObjects(page))], self.upright)
         self.horizontal, self.vertical = joined(self.horizontal, _SLANT_POINTS), joined(self.vertical, _SLANT_POINTS)
@@ -105,6 +109,11 @@ class Graphics:
         for square in self._squares[:_AREAS_MOST]:
             yield square, any(square.contains(*center) for center in centers)
 
+    def has_arrows(self) -> bool:
+        """Whether a line ends in a small triangle."""
+        heads, ends = self._arrowheads[:_AREAS_MOST], self._line_ends[-_SEGMENTS_MOST:]
+        return any(head.contains(*end) for head in heads for end in ends)
+
     @cached_property
     def _rendered(self) -> tuple[bytes, int, float]:
         scale = _RENDERED_PIXELS / max(self._page.get_size())
@@ -135,6 +144,10 @@ class Graphics:
             short, long = sorted((box.right - box.left, box.top - box.bottom))
             if short > SNAP_POINTS and brightness is not None:
                 self._areas.append(_Area(len(self._order), box, brightness))
+            if len(set(points)) == _TRIANGLE_CORNERS and _ARROWHEAD_POINTS[0] < short <= long < _ARROWHEAD_POINTS[1]:
+                self._arrowheads.append(Box(box.left - 1, box.bottom - 1, box.right + 1, box.top + 1))
+            elif stroked and points[0] != points[-1]:
+                self._line_ends += points[0], points[-1]
             is_small = short > SNAP_POINTS / 2 and SNAP_POINTS < long <= _CHECKBOX_POINTS[1]
             if is_small and short > SNAP_POINTS and brightness is not None and brightness < _WHITE / 2:
                 self._ticks.append(box)

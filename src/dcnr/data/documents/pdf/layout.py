@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import NamedTuple
 
 from dcnr.data.documents.pdf.bidi import is_right_to_left
@@ -15,6 +16,10 @@ COLUMN_GAP_EM = 0.75
 """A wider gap between words ends a span."""
 PAGE_BREAK_SHARE = 0.25
 """A page ends in a forced break if more than this share of its height is empty below the text."""
+ALIGNMENT_POINTS = 2
+"""Edges up to this far apart are aligned."""
+_CHARACTER_POINTS = 4
+"""Width of a character in the small type of tables."""
 STRUCK = "\u200b"
 """The text of a struck word. It keeps its place until spans are formed, so that it leaves no gap between columns."""
 
@@ -121,6 +126,19 @@ def line_text(line: Line) -> str:
     return " ".join(texts[::-1] if is_right_to_left("".join(texts)) else texts)
 
 
-def cell(spans: list[Span], rows: int = 1, columns: int = 1) -> Cell:
-    text = "\n".join(map(line_text, by_baseline(spans)))
-    return Cell(text, rows, columns, header=bool(spans) and all(one.bold for one in spans))
+def cell(spans: list[Span], rows: int = 1, columns: int = 1, *, edge: float | None = None) -> Cell:
+    """Returns a cell. Its indentation is measured from ``edge``, if its column is aligned on the left."""
+    lines = by_baseline(spans)
+    indent = (lines[0][0].left - edge) / _CHARACTER_POINTS if lines and edge is not None else 0
+    is_bold = bool(spans) and all(span.bold for span in spans)
+    return Cell("\n".join(map(line_text, lines)), rows, columns, is_bold, indent=indent)
+
+
+def is_left_aligned(column: list[Span]) -> bool:
+    """Whether a column's spans share their left edges at least as much as their centers or their right edges."""
+    lefts = _places(span.left for span in column)
+    return lefts <= min(_places(span.center[0] for span in column), _places(span.right for span in column))
+
+
+def _places(positions: Iterable[float]) -> int:
+    return sum(second - first > ALIGNMENT_POINTS for first, second in pairwise(sorted(positions)))

@@ -24,6 +24,8 @@ _WORD_SLACK_CHARACTERS = 2
 """Room that a word needs at the end of a line beyond its own characters."""
 _MARGIN_LINES = 3
 """Number of lines before and after a line from which its right margin is estimated."""
+_OUTLINE_EM = 14
+"""Width limit of the lines of a list that has no markers. Even narrow columns of prose have wider ones."""
 _MENDING_BLOCKS = 5
 """Number of blocks in which the rest of a divided word is looked for."""
 
@@ -70,6 +72,7 @@ def _paragraphs(lines: list[TextLine], starts: dict[TextLine, float]) -> Iterato
             if (
                 gaps[index] < _PARAGRAPH_GAP * leading
                 and room < word_width
+                and not (next_word[:1].isupper() and _is_outline(neighbors, starts))
                 and not _begins_item(lines[index + 1], lines[start], line, starts)
             ):
                 continue
@@ -77,6 +80,14 @@ def _paragraphs(lines: list[TextLine], starts: dict[TextLine, float]) -> Iterato
         edge = starts[own[0]] if MARKER.match(own[0].text) else min(starts[part] for part in own)
         yield Paragraph("\n".join(part.text for part in own), line.size, edge)
         start = index + 1
+
+
+def _is_outline(lines: list[TextLine], starts: dict[TextLine, float]) -> bool:
+    """Whether lines are too short to be wrapped, have no markers, and differ in their indentation, but not all."""
+    if any(line.right - starts[line] > _OUTLINE_EM * line.size or MARKER.match(line.text) for line in lines):
+        return False
+    edges = sorted(round(starts[line]) for line in lines)
+    return edges[-1] - edges[0] > _CHARACTER_EM * lines[0].size and len(set(edges)) < len(edges)
 
 
 def _begins_item(line: TextLine, first: TextLine, last: TextLine, starts: dict[TextLine, float]) -> bool:

@@ -36,6 +36,7 @@ _PICTURE_SHARE = 0.03
 _SCAN_CHARACTERS = 40
 _PAGES_NAMED = 5
 _UNMAPPED = "a font does not name its characters, so text may be wrong or missing"
+_ARROWS = "drawn arrows are not read"
 _PICTURES = "text in pictures is not read"
 
 
@@ -89,6 +90,8 @@ def _read_page(page: pypdfium2.PdfPage) -> Page:
         on_top = (one for line in lines for one in line if any(box.contains(*one.center) for box in graphics.pictures))
         if sum(len(one.text) for one in on_top) < _SCAN_CHARACTERS:
             doubts.add(_PICTURES)
+    if graphics.has_arrows():
+        doubts.add(_ARROWS)
     if tilt.is_crooked:
         doubts.add(CROOKED)
     is_tilted_scan = bool(lines and tilt.degrees and tilt.is_recognized)

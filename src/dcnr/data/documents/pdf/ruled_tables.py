@@ -9,7 +9,7 @@ from itertools import pairwise, product
 from statistics import median
 
 from dcnr.data.documents.pdf.graphics import SNAP_POINTS, between, joined
-from dcnr.data.documents.pdf.layout import Rule, Span, Table, by_baseline, cell
+from dcnr.data.documents.pdf.layout import Rule, Span, Table, by_baseline, cell, is_left_aligned
 from dcnr.data.documents.tables import Cell
 
 _LEAST_RULE_POINTS = 7
@@ -78,6 +78,8 @@ def _table(spans: list[Span], across: list[Rule], down: list[Rule]) -> Table | N
     for span in spans:
         x, y = span.center
         slots[bisect(ys, -y, key=lambda edge: -edge) - 1, bisect(xs, x) - 1].append(span)
+    columns = ([span for row in range(height) for span in slots[row, column]] for column in range(width))
+    edges = [edge if is_left_aligned(column) else None for edge, column in zip(xs, columns, strict=False)]
     rows: list[list[Cell]] = [[] for _ in range(height)]
     contents: list[list[list[Span]]] = [[] for _ in range(height)]
     undivided: dict[int, set[int]] = defaultdict(set)  # Each row's cells that lack a rule, but are not merged.
@@ -93,7 +95,7 @@ def _table(spans: list[Span], across: list[Rule], down: list[Rule]) -> Table | N
         merged = sorted(set(product(range(top, bottom), range(left, right))) - covered)
         covered.update(merged)
         inside = [span for slot in merged for span in slots[slot]]
-        rows[top].append(cell(inside, bottom - top, right - left))
+        rows[top].append(cell(inside, bottom - top, right - left, edge=edges[left]))
         if inside:
             contents[top].append(inside)
     if not any(len(row) > 1 for row in contents) or _lacks_rules(contents):
