@@ -42,7 +42,7 @@ def test_the_html_version_is_read_and_attachments_are_named():
 @pytest.mark.parametrize(
     ("kind", "body", "expected"),
     [
-        ("format=flowed", b"Row \non.\n> Old \n> text\n From me\n-- \nAnn", "Row on.\n> Old text\nFrom me\n--\nAnn"),
+        ("format=flowed", b"Row \non.\n> Old \n> text\n From me\n-- \nAnn", "Row on. / > Old text / From me\n--\nAnn"),
         ("format=flowed; delsp=yes", b"Boat \nhouse", "Boathouse"),
         ("charset=iso-8859-1", b"5 \x80", "5 €"),
         ("charset=iso-2022-jp", "会費".encode("iso-2022-jp"), "会費"),

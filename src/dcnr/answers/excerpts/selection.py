@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from itertools import accumulate, pairwise
+from itertools import accumulate, groupby, pairwise
 from typing import NamedTuple
 
 from dcnr.answers.excerpts.sections import Section
 from dcnr.answers.excerpts.sentence_scores import Sentence
 from dcnr.answers.search.index import Source
 from dcnr.documents.content.outline import Block, outline
+from dcnr.documents.content.quotation import ATTRIBUTION
+from dcnr.documents.content.quoted_text import attributions, header_fields
 from dcnr.documents.grounding.prompt import short_dated_label
 from dcnr.documents.language.token_estimate import tokens
 
@@ -22,6 +24,8 @@ _LIST_BONUS, _LIST_TOKENS = 0.3, 400
 """Bonus and length limit of a whole list, if one was asked for."""
 _REMARK_TOKENS = 8
 """A sentence up to this length goes with the one before it, as the outcome of a motion does."""
+_REPLY_TOKENS = 40
+"""Length of the document's own words on each side of a quotation that go with it, because they may contradict it."""
 _PARAGRAPH_PENALTY, _LIST_PENALTY = 0.003, 0.001
 """A whole paragraph or list scores as its best sentence does, less this for each token."""
 
@@ -79,9 +83,32 @@ def _tokens(sentences: Iterable[Sentence]) -> float:
     return sum(tokens(sentence.text) for sentence in sentences)
 
 
-def _beginning(sentences: list[Sentence]) -> list[Sentence]:
+def _beginning(sentences: list[Sentence], most_tokens: int) -> list[Sentence]:
     sizes = accumulate(tokens(sentence.text) for sentence in sentences)
-    return sentences[: max(sum(size <= _LIST_TOKENS for size in sizes), 1)]
+    return sentences[: max(sum(size <= most_tokens for size in sizes), 1)]
+
+
+def _quote_contexts(sentences: list[Sentence]) -> dict[Sentence, list[Sentence]]:
+    """Returns for each quoted sentence of a section who wrote it, and what the document says to it."""
+    by_place = {(sentence.source, sentence.span): sentence for sentence in sentences}
+    contexts: dict[Sentence, list[Sentence]] = {}
+    for source in dict.fromkeys(sentence.source for sentence in sentences):
+        for span, attribution in attributions(source.passage.text).items():
+            if quoted := by_place.get((source, span)):
+                contexts[quoted] = [by_place[source, part] for part in attribution if (source, part) in by_place]
+    introductions = {sentence for context in contexts.values() for sentence in context}
+    runs = [list(run) for _, run in groupby(sentences, lambda sentence: sentence.is_quoted)]
+    own = [[part for part in run if part not in introductions and not header_fields(part.text)] for run in runs]
+    for index, run in enumerate(runs):
+        if not run[0].is_quoted:
+            continue
+        reply = _beginning(own[index + 1], _REPLY_TOKENS) if index + 1 < len(runs) else []
+        if index == 1:  # A reply may stand above the first quotation. Above a later one, it answers another.
+            reply += _beginning(sorted(own[0], key=lambda sentence: -sentence.score), _REPLY_TOKENS)
+        signature = [run[-1]] if run[-1].text.lstrip("> ").startswith(ATTRIBUTION) else []
+        for sentence in run:
+            contexts[sentence] += signature + reply
+    return contexts
 
 
 class _Outline:
@@ -96,6 +123,7 @@ class _Outline:
             for block in root.walk():
                 self._own[block] = [by_place[place] for place in block.sentences if place in by_place]
         self._scores = self._with_neighbors() | self._row_scores()
+        self._quote_contexts = _quote_contexts(self._sentences)
         self._remarks = {
             sentence: following
             for sentence, following in pairwise(self._sentences)
@@ -114,13 +142,15 @@ class _Outline:
                 continue
             score = max(self._scores[sentence] for sentence in whole)
             if len(block.children) > 1 and self._budget.favors_lists:
-                whole, score = _beginning(whole), score + _LIST_BONUS
+                whole, score = _beginning(whole, _LIST_TOKENS), score + _LIST_BONUS
             penalty = _LIST_PENALTY if block.children else _PARAGRAPH_PENALTY
             yield self._extent(score - penalty * _tokens(whole), whole, above)
 
     def _extent(self, score: float, sentences: list[Sentence], above: list[Sentence]) -> _Extent:
         remark = [self._remarks[sentences[-1]]] if sentences[-1] in self._remarks else []
-        return _Extent(score, list(dict.fromkeys([*above, *sentences, *remark])))
+        chosen = [*above, *sentences, *remark]
+        context = [other for sentence in chosen for other in self._quote_contexts.get(sentence, ())]
+        return _Extent(score, list(dict.fromkeys(chosen + context)))
 
     def _above(self, block: Block) -> list[Sentence]:
         """Returns what a block cannot be understood without: the caption of a row, or the items and the introduction above an item."""

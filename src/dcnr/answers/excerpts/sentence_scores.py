@@ -25,7 +25,7 @@ from dcnr.documents.grounding.decisions import (
     is_newer,
     with_future_marked,
 )
-from dcnr.documents.language.sentences import CELL_SEPARATOR, ITEM, sentences
+from dcnr.documents.language.sentences import CELL_SEPARATOR, ITEM, quote_depth, sentences
 from dcnr.documents.language.terms import Analyzed, analyze
 
 _KEYWORD_WEIGHT = 0.5
@@ -73,6 +73,15 @@ class Sentence:
     @property
     def is_row(self) -> bool:
         return CELL_SEPARATOR in self.text
+
+    @property
+    def is_quoted(self) -> bool:
+        return quote_depth(self.text) > 0
+
+    @property
+    def date(self) -> str:
+        """The date of the sentence's document; '' for a quoted sentence, which may be much older."""
+        return "" if self.is_quoted else self.source.date
 
     @property
     def is_agenda_item(self) -> bool:
@@ -158,7 +167,7 @@ def with_newest_leading(found: Sequence[Sentence], question: str, today: str) ->
         rules = [sentence for sentence in found if _may_be_rule(sentence, best, today) and may_lead(sentence)]
         rule = max(rules, key=lambda sentence: sentence.score, default=best)
     versions = [sentence for sentence in found if _may_overrule(sentence, rule, today)]
-    versions.sort(key=lambda sentence: (sentence.source.date, sentence.score), reverse=True)
+    versions.sort(key=lambda sentence: (sentence.date, sentence.score), reverse=True)
     leading = next(filter(may_lead, versions), rule)
     scores: dict[Sentence, float] = {}
     if versions and versions[0] is not best:
@@ -175,7 +184,7 @@ def _may_be_rule(sentence: Sentence, best: Sentence, today: str) -> bool:
 
 
 def _may_overrule(sentence: Sentence, best: Sentence, today: str) -> bool:
-    if sentence.only_mentions or not is_newer(sentence.source.date, best.source.date):
+    if sentence.only_mentions or not is_newer(sentence.date, best.date):
         return False
     similarity = _similarity(sentence, best)
     is_restated = similarity >= _VERSION_SIMILARITY and sentence.score >= best.score - _VERSION_MARGIN
@@ -185,7 +194,7 @@ def _may_overrule(sentence: Sentence, best: Sentence, today: str) -> bool:
 
 def _applies(sentence: Sentence, today: str) -> bool:
     """Whether a sentence names no starting date after ``today``."""
-    return NOT_YET not in with_future_marked(sentence.text, sentence.source.date, today)
+    return NOT_YET not in with_future_marked(sentence.text, sentence.date, today)
 
 
 def _similarity(sentence: Sentence, other: Sentence) -> float:

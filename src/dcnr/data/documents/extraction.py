@@ -13,7 +13,10 @@ import sys
 from pathlib import PurePosixPath
 
 from dcnr.data.documents import csv_reader, mail, markup, ods, odt, pdf, slides, word, xlsx
-from dcnr.data.documents.passages import HEADING_CHARACTERS, clean, cut
+from dcnr.data.documents.doubts import joined_note
+from dcnr.data.documents.link_secrets import without_secrets
+from dcnr.data.documents.passages import HEADING_CHARACTERS, Block, clean, cut
+from dcnr.data.documents.quotes import with_quotes
 from dcnr.data.documents.reader import FORMATS
 from dcnr.documents.content.passages import DocumentText, check_size
 from dcnr.errors import InvalidData
@@ -44,18 +47,27 @@ def extract(name: str, data: bytes) -> tuple[str, bytes]:
     kind = FORMATS[path.suffix.lower()]
     if kind == "text" and mail.is_mail(data):
         kind = "mail"
-    blocks, title, note = _READERS[kind](data)
-    check_size(sum(len(one.text.strip()) for one in blocks))
+    extracted = _READERS[kind](data)
+    check_size(sum(len(block.text.strip()) for block in extracted.blocks))
+    doubts: set[str] = set()
+    blocks = [_shared(block, doubts) for block in with_quotes(extracted.blocks)]
+    title, note = without_secrets(extracted.title, doubts), extracted.note
     if (first := next((one for one in blocks if clean(one.text)), None)) is None:
         raise InvalidData(f"it has no text ({note})" if note else "it has no text", reason_code="file_without_text")
     # Metadata are often left over from a template, so a first heading that stands above all others is preferred.
-    if [one for one in blocks if 0 < one.level <= first.level and one.text.strip()] == [first]:
+    if [one for one in blocks if 0 < one.level <= first.level and one.text.strip() and not one.quote] == [first]:
         title = first.text
     title = (clean(title) or path.stem)[:HEADING_CHARACTERS]
     source = hashlib.sha256(data).hexdigest()
-    document = DocumentText(name=name, title=title, source_sha256=source, passages=cut(blocks, title)).to_bytes()
+    passages = cut(blocks, title)
+    document = DocumentText(name=name, title=title, source_sha256=source, passages=passages).to_bytes()
     check_size(len(document))
-    return note, document
+    return joined_note([note, *doubts]) if doubts else note, document
+
+
+def _shared(block: Block, doubts: set[str]) -> Block:
+    """Returns a block as all members may read it."""
+    return block._replace(text=without_secrets(block.text, doubts), caption=without_secrets(block.caption, doubts))
 
 
 def main(cpu_s: float, memory_bytes: int) -> None:

@@ -17,6 +17,7 @@ from dcnr.data.documents.doubts import joined_note
 from dcnr.data.documents.indentation import typed_indent
 from dcnr.data.documents.lists import with_typed_lists
 from dcnr.data.documents.passages import Block, Extracted
+from dcnr.data.documents.quotes import split_at_marks
 from dcnr.data.documents.rendering import render
 from dcnr.data.documents.word_html import restore_lists
 from dcnr.decoding import decoded
@@ -43,8 +44,8 @@ def read_text(data: bytes) -> Extracted:
     text, note = decoded(data)
     paragraphs = re.split(r"\n\s*\n", "\n".join(text.splitlines()))
     blocks, doubts = [], {note}
-    for paragraph in paragraphs:
-        blocks += aligned_table(paragraph, doubts=doubts) or [Block(paragraph)]
+    for part in (part for paragraph in paragraphs for part in split_at_marks(Block(paragraph))):
+        blocks += [block._replace(quote=part.quote) for block in aligned_table(part.text, doubts=doubts)] or [part]
     note = joined_note([*doubts, *(column_doubt(block.text) for block in blocks)])
     return Extracted(with_typed_lists(blocks), note=note)
 

@@ -117,6 +117,6 @@ class _Spreadsheet:
     def _text(self, html: str) -> str:
         if plain := _PLAIN.fullmatch(html):  # Rendering every cell would take many times as long.
             return plain[1]
-        blocks, _, note = render([(0, tree(html))], has_lists=False)
-        self._doubts.add(note)
-        return "\n".join(block.text for block in blocks)
+        rendered = render([(0, tree(html))], has_lists=False)
+        self._doubts.add(rendered.note)
+        return "\n".join(block.text for block in rendered.blocks)

@@ -15,6 +15,7 @@ from dcnr.data.documents.indentation import characters
 from dcnr.data.documents.lists import Nesting
 from dcnr.data.documents.office import (
     PAGE_NUMBER,
+    QUOTE_STYLE,
     UNREAD,
     Package,
     Properties,
@@ -22,6 +23,7 @@ from dcnr.data.documents.office import (
     formatted,
     link,
     paragraph,
+    quotation,
     tree,
     value,
 )
@@ -106,7 +108,8 @@ class Translator:
         match tag:
             case "p" | "h":
                 level = 1 + integer(element.get("outline-level"), 1) if tag == "h" else int("is-title" in style)
-                return paragraph(content, level, *self._place(element, style), first_line_indent(style))
+                html = paragraph(content, level, *self._place(element, style), first_line_indent(style))
+                return quotation(html) if "is-quotation" in style else html
             case "s":
                 return " " * min(integer(element.get("c"), 1), _SPACES_MOST)
             case "table-row":
@@ -150,6 +153,8 @@ class Translator:
             for fill in filter(is_colored, self._definitions[family, name].xpath("*/@background-color")):
                 style.setdefault("fill", fill)
             name = self._definitions[family, name].get("parent-style-name", "")
+        if family == "paragraph" and any(QUOTE_STYLE.fullmatch(ancestor.replace("_20_", " ")) for ancestor in seen):
+            style["is-quotation"] = ""
         return style | {"is-title": ""} if "Title" in seen else style
 
     def _font(self, style: Properties) -> str:

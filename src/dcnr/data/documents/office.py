@@ -29,6 +29,8 @@ UNREAD = {name: f"<x-unread>{kind}</x-unread>" for name, kind in _UNREAD_TAGS.it
 """The translation of the elements whose content is not read."""
 PAGE_NUMBER = "<x-page/>"
 """Marks a paragraph that has the number of its page."""
+QUOTE_STYLE = re.compile(r"(?i)(intense |block ?)?(quote|quotations?)|block text")
+"""The names under which Word, LibreOffice and pandoc store their styles for quotations, in every language."""
 _PAGE_LINE = re.compile(r"\W*+(\w{1,8}\W++)?\d*+(\W*+\w{0,3}\W*+\d++)?\W*+")
 """A line such as "- 3 -" or "Page 3 of 12"."""
 
@@ -116,6 +118,10 @@ def formatted(content: str, *, hidden: bool = False, white: bool, struck: bool, 
         if applies and content:
             content = f"<{tag}>{content}</{tag}>"
     return f'<span hidden="">{content}</span>' if hidden else content
+
+
+def quotation(content: str) -> str:
+    return f"<blockquote>{content}</blockquote>"
 
 
 def link(content: str, url: str) -> str:

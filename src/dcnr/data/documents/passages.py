@@ -4,6 +4,8 @@ Tables are cut between rows, and each of their passages repeats the caption and 
 
 Each item of a list begins a line with its marker, indented by two spaces for each level of nesting. Its further lines are indented by
 two more, also where a passage begins with one. A list has no empty line, and one stands before and after it.
+
+Each quoted sentence has a line of its own, with a mark after the indentation. A passage that begins in a quotation repeats its attribution.
 """
 
 from __future__ import annotations
@@ -17,7 +19,8 @@ from itertools import groupby, product
 from typing import NamedTuple
 
 from dcnr.documents.content.passages import HEADING_SEPARATOR, Passage
-from dcnr.documents.language.sentences import CELL_SEPARATOR
+from dcnr.documents.content.quoted_text import attributions, header_fields, names_writer
+from dcnr.documents.language.sentences import CELL_SEPARATOR, QUOTE_MARK, sentences
 from dcnr.documents.language.token_estimate import TOKEN_BYTES, tokens
 
 TOKENS_LEAST, TOKENS_MOST = 200, 300
@@ -63,6 +66,8 @@ class Block(NamedTuple):
     is_code: bool = False
     indent: float = 0
     """Width of the paragraph's margin in characters. Spaces may be typed beyond it."""
+    quote: int = 0
+    """Nesting of the quotation in which the paragraph stands, from 1; 0 for the document's own words."""
 
 
 class _Part(NamedTuple):
@@ -81,6 +86,10 @@ class Extracted(NamedTuple):
     blocks: list[Block]
     title: str = ""
     note: str = ""
+    invalid: str = ""
+    """The text that was left out because it is hidden or struck."""
+    printed: str = ""
+    """The visible text of a PDF's pages, before their layout was analyzed."""
 
 
 BREAK = Block("\f")
@@ -102,7 +111,7 @@ def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
     section: list[Block] = []
     above: Block | None = None  # A heading that no text has followed yet.
     for given in (*blocks, Block("end", level=1)):  # A final heading flushes the last section.
-        block = given._replace(text=clean(given.text))
+        block = _with_marks(given._replace(text=clean(given.text)))
         is_heading = block.level and 0 < len(block.text) <= HEADING_CHARACTERS
         if is_heading or (given == BREAK and section):
             if above and above.level >= block.level:
@@ -111,7 +120,8 @@ def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
                 "\n", " "
             )
             section = list(_without_skipped_levels(section))
-            for page, text, *_ in _packed(section) if any(block.row for block in section) else _pieces(section):
+            parts = list(_packed(section) if any(block.row for block in section) else _pieces(section))
+            for page, text, *_ in _attributed(parts):
                 passages.append(Passage(title=title, heading=path[-HEADING_CHARACTERS:], page=page, text=text))
             section = []
         if is_heading:
@@ -120,6 +130,38 @@ def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
             section.append(block)
             above = None
     return tuple(passages)
+
+
+def _with_marks(block: Block) -> Block:
+    """Writes the marks into a quoted block. A quoted heading is a paragraph, because the document's own text may follow it."""
+    if not block.quote or not block.text:
+        return block
+
+    def marked(lines: Iterable[str]) -> str:
+        return "\n".join(QUOTE_MARK * min(block.quote, _DEPTH_MOST) + line for line in lines)
+
+    def stays_whole(line: str) -> bool:
+        return bool(block.row or block.is_code or header_fields(line) or names_writer(line))
+
+    lines: list[str] = []
+    for is_whole, run in groupby(block.text.split("\n"), stays_whole):
+        text = "\n".join(run)
+        lines += (
+            text.split("\n") if is_whole else [text[start:end].replace("\n", " ") for start, end in sentences(text)]
+        )
+    return block._replace(text=marked(lines), level=0, caption=marked(block.caption.splitlines()))
+
+
+def _attributed(parts: list[_Part]) -> Iterator[_Part]:
+    """Yields the passages of a section. Those that begin within a quotation first say whose it is."""
+    whole = "\n\n".join(part.text for part in parts)
+    sources = {start: source for (start, _), source in attributions(whole).items()}
+    position = 0
+    for part in parts:
+        first = position + len(part.text) - len(part.text.lstrip())
+        lines = [whole[start:end] for start, end in sources.get(first, ()) if start < position]
+        yield part._replace(text=_joined("\n".join(lines), part.text))
+        position += len(part.text) + len("\n\n")
 
 
 def _without_skipped_levels(section: list[Block]) -> Iterator[Block]:
@@ -213,6 +255,8 @@ def _pieces(section: list[Block]) -> Iterator[_Part]:
         index = bisect_right(starts, start + 1) - 1
         block = section[index]
         indent = _INDENT * (block.depth - 1 if block.begins_item and start <= starts[index] else block.depth)
+        if block.quote and not text[start : start + _PASSAGE_CHARACTERS].lstrip().startswith(QUOTE_MARK):
+            indent += QUOTE_MARK * min(block.quote, _DEPTH_MOST)  # The rest of a very long sentence.
         end = start + _length(indent + text[start : start + _LOOKAHEAD_TOKENS * TOKEN_BYTES]) - len(indent)
         end = _outside_units(text, start, end, indent, units)
         is_in_list = block.depth and start and "\n\n" not in text[start - 2 : start + 1]
@@ -226,7 +270,8 @@ def _laid_out(section: list[Block]) -> tuple[str, list[int]]:
     for before, block in zip([None, *section], section, strict=False):
         indent = _INDENT * (block.depth - 1 if block.begins_item else block.depth)
         if before:
-            may_go_on = not block.begins_item and (block.depth == before.depth or block.text[0].islower())
+            is_plain = not (block.begins_item or block.quote or before.quote)
+            may_go_on = is_plain and (block.depth == before.depth or block.text[0].islower())
             if may_go_on and before.page != block.page and before.text[-1] not in '.!?"”。！？':
                 text, indent = text + " ", ""
             else:

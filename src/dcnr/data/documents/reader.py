@@ -16,8 +16,8 @@ from dcnr.errors import InvalidData, UsageError
 from dcnr.platform import children, sandbox
 
 _MODULE = "dcnr.data.documents.extraction"
-_LIBRARIES = "pypdfium2", "lxml", "cssselect2", "docutils", "markdown_it", "chardet", "openpyxl"
-READER_VERSION = 3
+_LIBRARIES = "pypdfium2", "lxml", "cssselect2", "docutils", "markdown_it", "chardet", "openpyxl", "icalendar"
+READER_VERSION = 4
 """Increment it when a file can give other passages or another date: ``dcnr documents add`` then reads unchanged files again."""
 FILE_BYTES = 128 << 20
 FORMATS = {

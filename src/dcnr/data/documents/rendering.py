@@ -57,6 +57,8 @@ _CHECKBOX = re.compile(r"\s*\[[ xX]\]\s")
 _LINK_CONTEXT_CHARACTERS = 500
 """A link's target is not written if it stands among this many characters before it."""
 _COLLAPSIBLE = re.compile(r"[ \t\r\n]+")
+_ALERT = re.compile(r"\[![A-Za-z]+\]")
+"""The beginning of an alert such as "[!NOTE]"."""
 _BOLD = re.compile(r"bold|[6-9]00")
 _UNKNOWN_SYMBOL = re.compile(f"[{UNKNOWN}\ue000-\uf8ff]")
 
@@ -80,6 +82,8 @@ class _Flow:
     indent: float = 0
     """The indentation of the element in which the paragraph's text begins."""
     is_code: bool = False
+    quote: int = 0
+    """The number of open quotations."""
     floats: list[Block] = field(default_factory=list)
     """Footnotes and text boxes that follow the current paragraph."""
     boldness: set[bool] = field(default_factory=set)
@@ -93,10 +97,14 @@ class _Flow:
             if begins_item and not self.label and not _CHECKBOX.match(text) and clean(text):
                 text = f"{BULLET} {text.lstrip()}"
             block = Block(text, self.level, depth=depth, begins_item=begins_item, is_code=self.is_code)
-            self.blocks.append(block._replace(indent=self.indent))
+            self.blocks.append(block._replace(indent=self.indent, quote=self.quote))
             self.label, self.begins_item = "", False
-        self.blocks += [block if block.row else block._replace(depth=block.depth + depth) for block in self.floats]
+        self.add(block if block.row else block._replace(depth=block.depth + depth) for block in self.floats)
         self.line, self.floats, self.is_code = "", [], False
+
+    def add(self, blocks: Iterable[Block]) -> None:
+        """Appends blocks that were collected on their own, such as a table's."""
+        self.blocks += [block._replace(quote=block.quote + self.quote) for block in blocks] if self.quote else blocks
 
 
 def render(
@@ -111,8 +119,9 @@ def render(
     blocks = []
     for page, root in pages:
         renderer.styles = computed_styles(root)
-        for has_tabs, group in groupby(
-            renderer.flow(root, has_lists=has_lists).blocks, lambda block: "\t" in block.text and not block.level
+        flow = renderer.flow(root, has_lists=has_lists)
+        for (has_tabs, _), group in groupby(
+            flow.blocks, lambda block: ("\t" in block.text and not block.level, block.quote)
         ):
             blocks += [one._replace(page=page) for one in (renderer.tabbed(list(group)) if has_tabs else group)]
     if any(_UNKNOWN_SYMBOL.search(one.text) for one in blocks):
@@ -122,6 +131,7 @@ def render(
         with_typed_lists(blocks) if has_lists else blocks,
         title,
         joined_note([note, *renderer.doubts, *omissions]),
+        "\n".join(renderer.invalid),
     )
 
 
@@ -130,6 +140,8 @@ class _Renderer:
         self.styles: dict[Element, Style] = {}
         self.left_out: set[str] = set()
         self.doubts: set[str] = set()
+        self.invalid: list[str] = []
+        """The texts that are hidden or struck."""
         self._next_numbers: dict[Element, int] = {}
         self._footnote_count = 0
         urls, characters = [], 0
@@ -160,6 +172,7 @@ class _Renderer:
                 continue
             self._separate(element, flow)
             opened[element] = len(flow.line)
+            flow.quote += _is_quotation(element)
             flow.level = _HEADINGS.get(element.tag, flow.level)
             flow.depths.append(_depth(element, flow.depths[-1], is_item=bool(label)))
             flow.margins.append(flow.margins[-1] + own_indent(self.styles[element]))
@@ -180,7 +193,7 @@ class _Renderer:
         """Returns paragraphs that have tabs as a table, if they are one."""
         text = "\n".join(block.text.removeprefix(f"{BULLET} " if block.begins_item else "") for block in paragraphs)
         if table := aligned_table(text, is_monospaced=False, doubts=self.doubts):
-            return table
+            return [block._replace(quote=paragraphs[0].quote) for block in table]
         self.doubts.add(column_doubt(text))
         return paragraphs
 
@@ -199,6 +212,7 @@ class _Renderer:
             flow.level = 0
         if element.tag == "li" or element.get("x-label") or self.styles[element].get("display") == "list-item":
             flow.label, flow.begins_item = "", False
+        flow.quote -= _is_quotation(element)
         flow.depths.pop()
         flow.margins.pop()
 
@@ -221,6 +235,7 @@ class _Renderer:
             return True
         if any(map(str.strip, element.itertext())):
             self.left_out.add("hidden text" if is_hidden else "struck text")
+            self.invalid.append("".join(element.itertext()))
         return False
 
     def _write(self, text: str | None, container: Element, flow: _Flow) -> None:
@@ -230,6 +245,7 @@ class _Renderer:
         if text.strip():
             if style.get("visibility") in ("hidden", "collapse") or _ZERO.fullmatch(style.get("font-size", "")):
                 self.left_out.add("hidden text")
+                self.invalid.append(text)
                 text = " "
             else:
                 flow.is_code = style.get("white-space") == "pre"
@@ -275,7 +291,7 @@ class _Renderer:
             case "math":
                 flow.line += linear(element)
             case "table" if not _is_layout(element):
-                flow.blocks += self._table(element)
+                flow.add(self._table(element))
             case "x-box":
                 flow.floats += self.flow(element, has_lists=flow.has_lists).blocks
             case "x-footnote":
@@ -354,6 +370,15 @@ def _depth(element: Element, outer: int, *, is_item: bool) -> int:
     return outer + 1 if is_item or is_beside_item else outer
 
 
+def _is_quotation(element: Element) -> bool:
+    """Whether an element quotes. Editors also use a ``blockquote`` without a border to indent, and Markdown one for alerts."""
+    if element.tag != "blockquote":
+        return False
+    style = element.get("style", "").replace(" ", "")
+    only_indents = "border:none" in style and "border-left" not in style and element.get("type") != "cite"
+    return not only_indents and not _ALERT.match(element.findtext("p", ""))
+
+
 def _ends_link(element: Element) -> bool:
     """Whether an element is the last part of a link that has text. Editors divide a link where its formatting changes."""
     if element.tag != "a":
@@ -380,8 +405,9 @@ def _is_struck(style: Style) -> bool:
 
 def _joined(blocks: list[Block]) -> str:
     """Returns blocks as one paragraph, in which names and numbers stay apart. An inner table's rows stand in parentheses."""
-    text = "\n".join(f"({one.text.replace(CELL_SEPARATOR, ', ')})" if one.row else one.text for one in blocks)
-    return re.sub(r"(?<=[\w)])\n(?=(\w))", lambda end: " " if end[1].islower() else "; ", clean(text))
+    texts = (f"({block.text.replace(CELL_SEPARATOR, ', ')})" if block.row else block.text for block in blocks)
+    text = "\n".join(f"“{own.strip()}”" if block.quote else own for block, own in zip(blocks, texts, strict=True))
+    return re.sub(r"(?<=[\w)”])\n(?=([\w“]))", lambda end: " " if end[1].islower() else "; ", clean(text))
 
 
 def _is_layout(table: Element) -> bool:

@@ -23,6 +23,7 @@ from dcnr.data.documents.office import (
     formatted,
     link,
     paragraph,
+    quotation,
     table,
     tree,
     value,
@@ -164,7 +165,8 @@ class _Translator:
             self._nesting = Nesting()
             return paragraph(content, 1 + outline - _TITLE_LEVEL, label)
         depth = self.numbering.depth(style, own, nesting, is_item=bool(label)) if content.strip() else 0
-        return paragraph(content, 0, label, depth, first_line_indent(style))
+        html = paragraph(content, 0, label, depth, first_line_indent(style))
+        return quotation(html) if is_on(style, "quotation") else html
 
     def _run(self, run: Element, inherited: Properties) -> str:
         own = properties(run, "rPr/*")

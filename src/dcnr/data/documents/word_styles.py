@@ -8,7 +8,7 @@ from collections import defaultdict
 from lxml.etree import _Element as Element
 
 from dcnr.data.documents.lists import Nesting
-from dcnr.data.documents.office import OFF, Properties, value
+from dcnr.data.documents.office import OFF, QUOTE_STYLE, Properties, value
 from dcnr.data.documents.typography import advance, bullet, integer, numeral
 
 _VALUE_ATTRIBUTES = {"rFonts": "ascii", "shd": "fill"}
@@ -57,6 +57,8 @@ def resolved_styles(root: Element) -> dict[str, Properties]:
             settings["outlineLvl"] = str(integer(heading[1]) - 1)
         elif value(style, "name/@val").lower() == "subtitle":
             settings["outlineLvl"] = ""
+        elif QUOTE_STYLE.fullmatch(value(style, "name/@val")):
+            settings["quotation"] = "on"
     resolved = {}
     for name in own:
         chain = [name]

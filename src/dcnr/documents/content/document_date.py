@@ -12,9 +12,10 @@ from typing import NamedTuple
 
 from dcnr.documents.content.date_order import DateOrder, dates_in_name
 from dcnr.documents.content.passages import HEADING_SEPARATOR, LINK_TARGET, DocumentText
+from dcnr.documents.content.quoted_text import attributions, header_fields
 from dcnr.documents.language.dates import WEEKDAYS, YEAR, Date, find_dates, names_weekday
 from dcnr.documents.language.folding import fold_in_place
-from dcnr.documents.language.sentences import CELL_SEPARATOR, sentences
+from dcnr.documents.language.sentences import CELL_SEPARATOR, QUOTE_MARK, sentences
 from dcnr.documents.language.words import any_of, load
 
 _FIRST_LINES = 16
@@ -45,6 +46,7 @@ _FIELD_SEPARATOR = re.compile(r" [|·•—-] |[;(]")
 class _Source(IntEnum):
     """What suggests that a date is the document's, the most reliable first."""
 
+    SENT = auto()
     MEETING = auto()
     ISSUED = auto()
     DATELINE = auto()
@@ -108,7 +110,15 @@ def _first_pages(document: DocumentText) -> str:
         if len(text) > _EVIDENCE_CHARACTERS:
             break
     # A date in the target of a link is that of another page.
-    return LINK_TARGET.sub("", text)[:_EVIDENCE_CHARACTERS]
+    return _without_cited(LINK_TARGET.sub("", text)[:_EVIDENCE_CHARACTERS])
+
+
+def _without_cited(text: str) -> str:
+    """Returns a text without the quotations that name their source. Others may be notices that are only set off."""
+    cited = {span for quoted, source in attributions(text).items() if source for span in (quoted, *source)}
+    for start, end in sorted(cited, reverse=True):
+        text = text[:start] + text[end:]
+    return re.sub(f"(?m)^ *(?:{QUOTE_MARK})+", "", text)
 
 
 class _Beginning:
@@ -128,6 +138,9 @@ class _Beginning:
         self._order = DateOrder(evidence, path, set(map(int, _BARE_YEAR.findall(f"{path}\n\n{evidence}"))))
         self._days = [one for line in lines for one in self._dates(line) if one.date.day][:_EVIDENCE_DAYS]
         self._lines = lines = lines[:_FIRST_LINES]
+        has_sender = any("sender" in header_fields(line) for line in lines)
+        has_subject = any("subject" in header_fields(line) or "@" in line for line in lines if header_fields(line))
+        self._is_mail = path.endswith(".eml") or (has_sender and has_subject)
         self._title_dates = list(self._dates(title))
         self._salutation = next((number for number, line in enumerate(lines) if _pattern("salutation").match(line)), 0)
         self._titles: list[str] = []
@@ -204,6 +217,8 @@ class _Beginning:
         """What a date means by the words around it. ``None`` = it is not the document's."""
         before, date, after = dated
         last_words = _last_words(before)
+        if self._is_mail and date.year and "date" in header_fields(line):
+            return _Source.SENT
         if _has("foreign", last_words) or _has("planned", before) or _pattern("foreign_after").match(after):
             return None
         if _has("valid", last_words):

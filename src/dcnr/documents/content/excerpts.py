@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from dcnr.documents.content.outline import Span as Span
 from dcnr.documents.content.outline import begins_in_list
 from dcnr.documents.content.passages import Passage
+from dcnr.documents.content.quoted_text import attributions
 
 GAP = "[…]"
 """Stands for text that is left out."""
@@ -31,6 +32,12 @@ class Excerpt:
         """Whether this excerpt's passage begins in a list, in the same section as another one."""
         own, other = ((excerpt.passage.title, excerpt.passage.heading, excerpt.date) for excerpt in (self, previous))
         return own == other and begins_in_list(self.passage.text)
+
+    @property
+    def only_quotes(self) -> bool:
+        """Whether the sentences are all quoted or say by whom, so that the document's date is not theirs."""
+        quoted = attributions(self.passage.text)
+        return bool(self.spans) and set(self.spans) <= set(quoted).union(*quoted.values())
 
     @property
     def text(self) -> str:

@@ -36,7 +36,7 @@ _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters other than tab and line feed, and lone surrogates."""
 LINK_TARGET = re.compile(r"(?i)\s\((?:https?://|[+0][\d-]{6}|[^\s()@]+@)(?:[^\s()]|\([^\s()]*\))+\)")
 """A web address, phone number or e-mail address in parentheses, as readers write it after the text of a link."""
-_BULLETS = re.compile(r"(?m)^[ \t]*(?:[-–*·o] )+|[•◦▪●○■‣⁃➢➤►❖]")
+_BULLETS = re.compile(r"(?m)^[ \t]*(?:[-–*·o>] )+|[•◦▪●○■‣⁃➢➤►❖]")
 LINE_WITH_LIST = re.compile(r"\S.*(?:\n\n?(?: +|- |\(?\w{1,3}[.)] ).*)*")
 """A line, with the list that follows it."""
 _STATEMENT_END = re.compile(r"""\n|[.!?…؟।]["'”’»)]*\s|[。！？]""")
@@ -211,7 +211,7 @@ def statements_of(text: str) -> list[str]:
 
 
 def plain_text(text: str) -> str:
-    """Returns a text without what readers render differently: bullets, the targets of links, and whitespace."""
+    """Returns a text without what readers render differently: bullets, quote marks, link targets and whitespace."""
     return " ".join(_BULLETS.sub(" ", LINK_TARGET.sub("", text)).split())
 
 

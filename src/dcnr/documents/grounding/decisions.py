@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from dcnr.documents.language.dates import YEAR, Date, find_dates, month_number
 from dcnr.documents.language.folding import fold_in_place
-from dcnr.documents.language.sentences import sentences
+from dcnr.documents.language.sentences import quote_depth, sentences
 from dcnr.documents.language.words import any_of, load
 
 _WORDS = {name: any_of(entries) for name, entries in load("decisions").items()}
@@ -86,7 +86,8 @@ def continues(sentence: str) -> bool:
 def with_future_marked(text: str, written: str, today: str) -> str:
     """Adds a note to each starting date that lies after ``today``. ``written``: the date of the text's document, or ''."""
     for start, end in reversed(sentences(text)):
-        for position, day in sorted(_starts(text[start:end], written), reverse=True):
+        sentence = text[start:end]
+        for position, day in sorted(_starts(sentence, "" if quote_depth(sentence) else written), reverse=True):
             if day > today:
                 text = text[: start + position] + NOT_YET + text[start + position :]
     return text

@@ -135,7 +135,9 @@ def _quoted(excerpts: Sequence[Excerpt], today: str) -> str:
 
 
 def short_dated_label(excerpt: Excerpt) -> str:
-    """Returns the title and the nearest headings, and the date unless they have its year. Names that add no word are left out."""
+    """Returns the title and the nearest headings, and the date unless they have its year or all of the excerpt is quoted.
+
+    Names that add no word are left out."""
     names: list[str] = []
     known: set[str] = set()
     for name in excerpt.passage.title, *excerpt.passage.heading.split(HEADING_SEPARATOR)[-_HEADINGS:]:
@@ -144,4 +146,4 @@ def short_dated_label(excerpt: Excerpt) -> str:
             names.append(name)
             known |= words
     label = ", ".join(names)
-    return label if excerpt.date[:4] in label else f"{label} ({excerpt.date})".lstrip()
+    return label if excerpt.date[:4] in label or excerpt.only_quotes else f"{label} ({excerpt.date})".lstrip()

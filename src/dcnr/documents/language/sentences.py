@@ -11,6 +11,9 @@ from dcnr.documents.language.folding import fold_in_place
 from dcnr.documents.language.words import load
 
 CELL_SEPARATOR = " | "
+QUOTE_MARK = "> "
+"""Begins a quoted line, once for each level of quotation. Such a line is one sentence, so that no excerpt lacks the mark."""
+_QUOTE_MARKS = re.compile(f" *((?:{QUOTE_MARK})*)")
 _WRAPPED_COLUMNS = range(40, 133)
 """The widths at which text is hard-wrapped."""
 _FULL_SHARE = 0.85
@@ -19,7 +22,10 @@ _CONTEXT_CHARACTERS = 30
 _WORDS = {name: frozenset(entries.split()) for name, entries in load("sentences").items()}
 _PARAGRAPH = re.compile(r"\S.*(?:\n[^\S\n]*\S.*)*")
 _LINE = re.compile(r"\S(?:.*\S)?")
-ITEM = re.compile(r"[•◦▪‣・☐☑☒]|(?:[-–*+·]|#+|\[[ x]\]|\(?(?:\d{1,3}|[a-z]|[ivx]{2,4})\)|[a-z]\.|(?:\d{1,3}\.)+)\s")
+ITEM = re.compile(
+    f"(?:{QUOTE_MARK})*"
+    r"(?:[•◦▪‣・☐☑☒]|(?:[-–*+·]|#+|\[[ x]\]|\(?(?:\d{1,3}|[a-z]|[ivx]{2,4})\)|[a-z]\.|(?:\d{1,3}\.)+)\s)"
+)
 """The marker with which an item of a list begins."""
 _LABEL = re.compile(r"(?:[^\s:：.,]{1,30}\.? ){0,3}[^\s:：]{1,30} ?(?::\s|：)")
 _CONTACT = re.compile(r"\w@\w|\d{3}[ /-]?\d{3}|\d\d \d\d \d\d|\A\S+ \d\d?[:.]\d\d|\t|\S {3}")
@@ -36,7 +42,7 @@ def sentences(text: str) -> list[tuple[int, int]]:
     """Returns the start and the end of each sentence, list item and table row. Only whitespace lies outside of them."""
     spans = []
     for start, end in _unwrapped_lines(text):
-        if CELL_SEPARATOR not in text[start:end]:
+        if not _stands_alone(text[start:end]):
             for stop in _STOP.finditer(text, start, end):
                 following = _NEXT_WORD.match(text, stop.end(), end)
                 before = text[max(start, stop.start() - _CONTEXT_CHARACTERS) : stop.start()]
@@ -45,6 +51,18 @@ def sentences(text: str) -> list[tuple[int, int]]:
                     start = following.start(1)
         spans.append((start, end))
     return spans
+
+
+def quote_depth(line: str) -> int:
+    """Returns the nesting of the quotation in which a line of a passage stands; 0 for the document's own words."""
+    marks = _QUOTE_MARKS.match(line)
+    assert marks
+    return len(marks[1]) // len(QUOTE_MARK)
+
+
+def _stands_alone(line: str) -> bool:
+    """Whether a line is a row or a quoted sentence, which is neither divided nor joined."""
+    return CELL_SEPARATOR in line or line.startswith(QUOTE_MARK)
 
 
 def _unwrapped_lines(text: str) -> Iterator[tuple[int, int]]:
@@ -63,7 +81,7 @@ def _unwrapped_lines(text: str) -> Iterator[tuple[int, int]]:
 
 def _is_wrapped(line: str, following: str, width: int, is_prose: bool) -> bool:
     """Whether a line goes on in the following one. ``width`` and ``is_prose`` describe their paragraph."""
-    if CELL_SEPARATOR in line or CELL_SEPARATOR in following:
+    if _stands_alone(line) or _stands_alone(following):
         return False
     last_word, next_word = line.split()[-1], following.split()[0]
     is_unfinished = last_word.islower() and fold_in_place(last_word) in _WORDS["unfinished"]

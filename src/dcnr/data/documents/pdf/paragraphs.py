@@ -13,6 +13,7 @@ from dcnr.data.documents.passages import Block
 from dcnr.data.documents.pdf.bidi import is_right_to_left
 from dcnr.data.documents.pdf.hyphenation import Hyphenation, is_broken
 from dcnr.data.documents.pdf.layout import Page, Table, TextLine, text_line
+from dcnr.documents.content.quoted_text import header_fields
 
 _LEAST_LEADING_EM = 0.9
 """A distance between baselines up to this is not the line spacing, but comes from columns or superscripts."""
@@ -73,6 +74,7 @@ def _paragraphs(lines: list[TextLine], starts: dict[TextLine, float]) -> Iterato
                 gaps[index] < _PARAGRAPH_GAP * leading
                 and room < word_width
                 and not (next_word[:1].isupper() and _is_outline(neighbors, starts))
+                and not _begins_mail_line(lines[index + 1].text, line.text)
                 and not _begins_item(lines[index + 1], lines[start], line, starts)
             ):
                 continue
@@ -88,6 +90,12 @@ def _is_outline(lines: list[TextLine], starts: dict[TextLine, float]) -> bool:
         return False
     edges = sorted(round(starts[line]) for line in lines)
     return edges[-1] - edges[0] > _CHARACTER_EM * lines[0].size and len(set(edges)) < len(edges)
+
+
+def _begins_mail_line(text: str, above: str) -> bool:
+    """Whether a line of a printed mail is a field of a header, or has other quote marks than the line above."""
+    own, other = (line.removesuffix(line.lstrip("> ")).count(">") for line in (text, above))
+    return own != other or bool(header_fields(text))
 
 
 def _begins_item(line: TextLine, first: TextLine, last: TextLine, starts: dict[TextLine, float]) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import closing
 
@@ -35,6 +36,8 @@ _PICTURE_SHARE = 0.03
 """Pictures that cover this share of a page, and have hardly any text on them, may be scans or screenshots, and are no logos."""
 _SCAN_CHARACTERS = 40
 _PAGES_NAMED = 5
+_NEXT_MARKS = re.compile(r"\n(?:> ?)+")
+"""The quote marks of a paragraph's further lines."""
 _UNMAPPED = "a font does not name its characters, so text may be wrong or missing"
 _ARROWS = "drawn arrows are not read"
 _PICTURES = "text in pictures is not read"
@@ -58,7 +61,8 @@ def read_pdf(data: bytes) -> Extracted:
         notes.append("its XFA form is not read: print it to a new PDF")
     if attachments:
         notes.append("its attached files are not read")
-    return Extracted(blocks, title, "; ".join(notes))
+    printed = "\n".join(span.text for page in pages for line in page.lines for span in line)
+    return Extracted(blocks, title, "; ".join(notes), printed=printed)
 
 
 def _open(data: bytes) -> pypdfium2.PdfDocument:
@@ -126,7 +130,7 @@ def _blocks(pages: list[Page], outline: dict[str, int]) -> list[Block]:
                     rows = own
                     blocks += table_blocks(rows, page=number, doubts=page.doubts)
                 continue
-            whole = hyphenation.unwrap(item.text)
+            whole = hyphenation.unwrap(_NEXT_MARKS.sub("\n", item.text) if item.text.startswith(">") else item.text)
             text = whole.lstrip("•◦▪ ")
             size_rank = 1 + sum(other > item.size for other in sizes)
             if item.size > body:

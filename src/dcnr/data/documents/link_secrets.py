@@ -1,0 +1,111 @@
+"""Removes from the web addresses in a text what may belong to one person: passwords, tokens and mail addresses.
+
+Every member can read a passage, and such an address may log in, unsubscribe or show its recipient's data. A token cannot be told from
+a public id by its form, so all that looks random goes, except the ids of a few sites whose links are made to be shared.
+"""
+
+from __future__ import annotations
+
+import re
+from urllib.parse import unquote
+
+from dcnr.data.documents.doubts import LEFT_OUT
+
+PERSONAL_LINKS = f"{LEFT_OUT}parts of links that may be personal"
+ADDRESS = re.compile(
+    r"(?i)(?<![\w@.-])(?:(?P<scheme>[a-z]{2,10}://)(?P<user>[^\s/?#]*@)?|(?=www\.|[a-z\d-]++(?:\.[a-z\d-]++)*?\.[a-z]{2,}[/?]))"
+    r"(?P<host>[^\s/?#<>\"()]++)(?P<rest>(?:[^\s<>\"()]|\([^\s<>\"()]*\))*+)"
+)
+"""A web address, with or without its scheme."""
+_CUT = "…"
+_WRAPPED_CHARACTERS = 50
+"""An address of this length may have been divided by the end of a line."""
+_NEXT_WORD = re.compile(r"[ ]?\n?(?:> ?)*([\w%=&?/.#~+-]{6,})", re.ASCII)
+_SECRET_NAME = re.compile(
+    r"(?i).*(token|secret|passw(or)?d|passcode|signature|credential|session_?id|sessid|api_?key|access_?key|e-?mail)s?"
+    r"|(.*[_.-])?(key|auth|sig|pwd?|pass|pin|otp|jwt|hash|sid|session|uid|eid|subscriber|recipient)(_?id)?"
+)
+"""The names of parameters whose value is personal, whatever it looks like."""
+_PERSONAL_ACTION = re.compile(
+    r"(?i)(?<![a-z])(unsub\w*|opt-?out|abmeld\w*|austragen|de?sabonn\w*|desinscri\w*|subscri(ption|ber)s?|preferences|reset|confirm\w*"
+    r"|verif\w*|activat\w*|log-?in|sign-?in|magic\w*|o?auth|token|invite|rsvp|callback)(?![a-z])"
+)
+"""Words of an address after which even a short code is personal."""
+_CODE = re.compile(r"(?!(19|20)\d\d\b)(?=.*\d)[^\W_]{5,}|[^\W_]{20,}")
+_PUBLIC_ID = re.compile(
+    r"(?i)(www\.|m\.)?(youtu\.be/|youtube\.com/(watch\?v=|playlist\?list=|embed/|shorts/|channel/)|forms\.gle/|(maps\.app\.)?goo\.gl/"
+    r"|(docs|drive)\.google\.com/(\w+/)+?d/(e/)?|drive\.google\.com/drive/folders/|open\.spotify\.com/\w+/)[\w-]+"
+    r"|(www\.)?(git(hub|lab)\.com|codeberg\.org|(dx\.)?doi\.org|[\w.]*wiki[mp]edia\.org|google\.[a-z.]+/maps)/[^?#]*"
+)
+"""The beginning of an address with an id that is the same for everybody."""
+_MAIL_ADDRESS = re.compile(r"\w@[\w-]+\.[a-z]", re.IGNORECASE)
+_HEXADECIMAL = re.compile(r"(?i)(?<![a-z\d])(?:[\da-f]{8}(?:-[\da-f]{4}){3}|(?=\d*[a-f])[\da-f]{16}|\d{20})")
+_PIECE = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|\d+")
+_WORD = re.compile(r"(?i)(?=.*[aeiouy])(?!.*[^aeiouy]{6})[a-z]{3,}|(19|20)\d{2,6}|to|of|in|on")
+_RANDOM_CHARACTERS, _RANDOM_PIECES = 10, 4
+"""Least length of a token, and least number of its pieces that are no words."""
+
+
+def without_secrets(text: str, doubts: set[str]) -> str:
+    """Returns a text whose addresses have no personal parts. Adds to ``doubts`` if any is removed."""
+    if "/" not in text and "?" not in text:
+        return text
+    pieces, position = [], 0
+    while address := ADDRESS.search(text, position):
+        rest = address["rest"].rstrip(".,;:!?'”’]*")
+        end = address.start("rest") + len(rest)
+        if end - address.start() >= _WRAPPED_CHARACTERS or rest.endswith("="):
+            while (word := _NEXT_WORD.match(text, end)) and _is_random(word[1]) and "//" not in word[1]:
+                rest, end = rest + word[1], word.end()
+        shared = _shared_part(address["host"], rest)
+        if address["user"] or shared != rest:
+            doubts.add(PERSONAL_LINKS)
+            pieces += [text[position : address.start()], address["scheme"] or "", address["host"], shared]
+        else:
+            pieces.append(text[position:end])
+        position = end
+    return "".join(pieces) + text[position:]
+
+
+def _shared_part(host: str, rest: str) -> str:
+    """Returns what follows the host without personal parameters. A path is cut before its first personal segment."""
+    public = _PUBLIC_ID.match(host + rest)
+    kept = rest[: max(0, public.end() - len(host))] if public else ""
+    is_personal = bool(_PERSONAL_ACTION.search(host))
+    separator, is_path = "", "?" not in kept
+    for part in re.findall(r"[?#&;]?[^?#&;]*", rest[len(kept) :]):
+        lead = part[:1] if part.startswith(("?", "#", "&", ";")) else ""
+        name, equals, value = part[len(lead) :].partition("=")
+        is_path = is_path and not lead
+        if equals and not is_path:
+            is_personal = is_personal or bool(_PERSONAL_ACTION.search(name))
+            if _SECRET_NAME.fullmatch(name) or _is_random(name) or _is_secret(unquote(value), is_personal):
+                separator = separator or lead.strip("&;")  # The next parameter takes the place of the first.
+            else:
+                kept += (separator if separator and lead in "&;" else lead) + part[len(lead) :]
+                separator = ""
+                is_personal = is_personal or bool(_PERSONAL_ACTION.fullmatch(value))
+            continue
+        for segment in re.findall(r"/?[^/]*", part):
+            if _is_secret(unquote(segment).lstrip("/?#&;"), is_personal):
+                return f"{kept}/{_CUT}" if is_path else kept
+            kept += segment
+            is_personal = is_personal or bool(_PERSONAL_ACTION.search(segment))
+    return kept
+
+
+def _is_secret(value: str, is_personal: bool) -> bool:
+    """Whether a segment or a parameter's value is personal. ``is_personal``: the address has named a personal action."""
+    if inner := ADDRESS.fullmatch(value):  # The target of a redirection.
+        return bool(inner["user"]) or _shared_part(inner["host"], inner["rest"]) != inner["rest"]
+    return bool(_MAIL_ADDRESS.search(value) or _is_random(value) or (is_personal and _CODE.match(value)))
+
+
+def _is_random(value: str) -> bool:
+    """Whether a text has a token: a long hexadecimal number, or letters, capitals and digits that alternate without forming words."""
+    if _HEXADECIMAL.search(value):
+        return True
+    runs = [_PIECE.findall(run) for run in re.findall(r"[A-Za-z\d]+", unquote(value))]
+    mixed = [piece for run in runs if len(run) > 2 for piece in run]
+    noise = [piece for piece in mixed if not _WORD.fullmatch(piece)]
+    return sum(map(len, mixed)) >= _RANDOM_CHARACTERS and len(noise) >= max(_RANDOM_PIECES, len(mixed) / 2)
