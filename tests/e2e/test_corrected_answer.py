@@ -71,6 +71,7 @@ async def leave_unanswered(page, local, cem):
     assert "Anna Berg" not in await ask(page, cem, UNANSWERED)
     await look(page, "declined", "Let the model guess")
     await press(page, "Submit the question")
+    await page.get_by_role("dialog").get_by_role("button", name="Submit").click()
     await shows(page, "Question submitted")
     await press(page, "Let the model guess")
     await look(page, "guess", "The model's own guess", "Anna Berg")
@@ -143,6 +144,7 @@ async def test_a_reviewed_correction_answers_its_question_until_it_is_withdrawn(
 
         await visit(page, ana, "examples")
         await press(page, "Withdraw")
+        await page.get_by_role("dialog").get_by_role("button", name="Withdraw").click()
         await shows(page, "Withdrawn.")
         assert "Anna Berg" in await ask(page, cem, RETYPED)
 

@@ -155,7 +155,7 @@ async def moderate(page, link):
     await page.get_by_text("In the hall.").wait_for(state="detached")
     await press(page, "Remove")
     await page.get_by_label("Or in your own words").fill(MARKUP)
-    await press(page, "Remove")
+    await page.get_by_role("dialog").get_by_role("button", name="Remove").click()
     await shows(page, "(page): <img src=x onerror=alert(1)>")
     await pictured(page, "moderation")
     await press(page, "Reopen")
@@ -165,8 +165,8 @@ async def moderate(page, link):
     await shows(page, "approved by Ben")
     await press(page, "Delete text")
     await press(page, "Private information")
-    await page.locator(".state", has_text="Text deleted").wait_for()
-    await shows(page, "These datasets still hold its text: community-v1")
+    await page.get_by_role("dialog").get_by_role("button", name="Delete text").click()
+    await shows(page, "Text deleted: <b>rules.md", "These datasets still hold its text: community-v1")
 
 
 async def test_an_author_a_reviewer_and_a_producer_revise_their_decisions_on_the_pages(local, run, tmp_path):  # noqa: F811
@@ -184,8 +184,8 @@ async def test_an_author_a_reviewer_and_a_producer_revise_their_decisions_on_the
         uploaded = await send(local.address, m.UploadDocument(key=ana["key"], text=minutes))
         await freeze(local.address, tmp_path, (rules["id"], uploaded["id"]))
         await page.reload()
-        page.once("dialog", lambda dialog: dialog.accept())
         await page.locator(".submission", has_text="minutes.md").get_by_role("button", name="Withdraw").click()
+        await page.get_by_role("dialog").get_by_role("button", name="Withdraw").click()
         await shows(page, "Withdrawn. These datasets still hold its text: community-v1")
         await page.get_by_role("button", name="Views: Examples").click()
         await pictured(page, "menu")

@@ -230,6 +230,7 @@ async def test_three_people_correct_review_train_vote_promote_and_roll_back(loca
         assert b"secret" in texts_in(mirror)
         await visit(page, ana, "examples")
         await page.get_by_role("button", name="Withdraw", exact=True).first.click()
+        await page.get_by_role("dialog").get_by_role("button", name="Withdraw").click()
         await shows(page, "Your examples (21)")
         assert b"secret" not in texts_in(store)
         await asyncio.to_thread(until, lambda: b"secret" not in texts_in(mirror))

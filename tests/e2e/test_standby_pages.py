@@ -72,6 +72,7 @@ async def submit(page, question):
 
 async def withdraw(page, question):
     await page.locator(".submission", has_text=question).get_by_role("button", name="Withdraw").click()
+    await page.get_by_role("dialog").get_by_role("button", name="Withdraw").click()
 
 
 def check_monitoring(folder, metrics, standbys):

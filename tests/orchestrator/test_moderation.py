@@ -225,7 +225,7 @@ def test_a_producer_removes_and_reopens_an_example_and_the_log_shows_who_did():
     assert orchestrator.ask(moderate(1, "remove", "spam"))["datasets"] == ["community-v1 (aaaaaaaaaaaa)"]
     page = orchestrator.ask(m.ListApproved())
     assert (page.examples, page.version, own(orchestrator, "Ana")) == ((), 2, [("removed", "spam")])
-    assert "removed since" in orchestrator.ask(m.UndoReview(key="Ben", submission=id)).reason
+    assert orchestrator.ask(m.UndoReview(key="Ben", submission=id))["by"] == "submission_removed"
     for _ in range(2):
         orchestrator.ask(moderate(id, "reopen"))
     orchestrator.review("Ben", id)

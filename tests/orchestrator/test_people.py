@@ -251,7 +251,10 @@ def test_withdrawal_leaves_only_hashes_and_the_example_can_be_submitted_again():
     assert "no such submission" in orchestrator.ask(m.WithdrawExamples(key="Ben", submissions=(id,))).reason
     orchestrator.ask(m.WithdrawExamples(key="Ana", submissions=(id,)))
     assert (has(objects, "private"), tombstone_key(id) in objects) == (False, True)
-    assert orchestrator.review("Ben", id) == {"next": None, "waiting": 0, "approvals": 1}
+    assert orchestrator.review("Ben", id) == {"next": None, "waiting": 0, "approvals": 1, "reviewed": False} | {
+        "outcome": "overtaken",
+        "by": "submission_withdrawn",
+    }
     assert orchestrator.ask(submit("Ana", "private"))["submissions"] != [id]
 
 

@@ -130,7 +130,7 @@ def test_the_previous_version_comes_back(ending):
 def test_no_number_of_versions_lets_a_member_destroy_a_document():
     club = Club()
     ids = [club.replace("Ben", FEES.replace("60", str(fee))) for fee in range(70, 75)]
-    assert club.ask(m.UndoReview(key="Ana", submission=ids[0])).reason_code == "review_final"
+    assert club.ask(m.UndoReview(key="Ana", submission=ids[0]))["by"] == "submission_replaced"
     club.withdraw("Ben", ids[-1])
     assert club.fees() == [FEES.replace("60", "73")]
     club.ask(m.WithdrawExamples(key="Ben", submissions=(), everything=True))
@@ -154,8 +154,8 @@ def test_a_second_replacement_is_reviewed_anew_against_the_first():
     seen = club.to_review("Ben")
     for key in ("Ana", "Dan"):
         club.review(key, dearer)
-    reply = club.ask(m.ReviewSubmission(key="Ben", submission=later, approve=True, seen_at=seen["seen_at"]))
-    assert (reply["stale"], reply["next"]["id"], reply["next"]["replaces"]) == (True, later, dearer)
+    reply = club.ask(m.ReviewSubmission(key="Ben", submission=later, approve=True, seen_at=seen["seen"]))
+    assert (reply["by"], reply["next"]["id"], reply["next"]["replaces"]) == ("submission_revised", later, dearer)
     assert (club.review("Dan", later)["waiting"], club.review("Ana", "")["waiting"], club.fees()) == (0, 1, [DEARER])
     club.review("Ana", later)
     assert club.fees() == [LATER]

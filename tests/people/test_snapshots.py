@@ -12,7 +12,8 @@ import pytest
 from dcnr.documents.content.editions import Details
 from dcnr.errors import DCNRError
 from dcnr.model.graph import json_bytes
-from dcnr.people import erasure, joining, labels, machines, moderation, organizers, standing, trainings
+from dcnr.people import erasure, joining, labels, machines, moderation, organizers, reviews, standing, trainings
+from dcnr.people.actions import Overtaken
 from dcnr.people.directory import Directory, JoinLink, Person, key_sha256
 from dcnr.people.log import SNAPSHOT_FORMAT
 from dcnr.people.submission import Submission
@@ -75,11 +76,14 @@ def about_submissions(state, rng):
             lambda: {"do": "rebind", "corrections": {other: rng.choice(REBINDINGS)}},
             lambda: {"do": "encoder", "id": rng.choice(["", other])},
             lambda: moderation.change_details(state, document, {"corrected_date": rng.choice(["", "2025"])}, {}),
-            lambda: moderation.undo(state, name, id, rng.random()),
-            lambda: moderation.moderate(moderation.find(state, id), rng.choice(["remove", "reopen", "delete"]), {}),
+            lambda: reviews.undo(state, name, id, rng.random()),
+            lambda: moderation.moderate(
+                state, moderation.find(state, id), rng.choice(["remove", "reopen", "delete"]), {}
+            ),
+            lambda: reviews.reject_as_private(state, name, id, [other], "", rng.random()),
             lambda: state.deliver(name, {f"queued-{id}": (other, True)}, rng.random()),
             lambda: state.retract(name, f"queued-{id}"),
-            *[lambda: state.review(name, id, rng.random() < 0.7)] * 6,
+            *[lambda: reviews.review(state, name, id, rng.random() < 0.7)] * 6,
             lambda: state.withdraw([id]),
             lambda: erasure.seal(state, name),
             lambda: state.empty(name, rng.random()),
@@ -89,6 +93,8 @@ def about_submissions(state, rng):
             ),
         ]
     )()
+    if isinstance(entry, Overtaken):
+        return None
     return authored(entry, Person(id=name, name=name, unconfirmed=name == "zoe"))
 
 
@@ -187,6 +193,7 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         Directory._record,
         Directory._advance_erasure,
         Submissions._erase,
+        Submissions._take_out,
         Person.to_entry,
     ]
     source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle, trainings.apply)))
@@ -196,4 +203,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (10, "12290de2e4bf")
+    assert (SNAPSHOT_FORMAT, digest) == (11, "1fa0b91e5694")

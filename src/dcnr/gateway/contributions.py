@@ -22,6 +22,7 @@ from dcnr.people.corrections import unanswered
 from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
 from dcnr.people.provenance import contributions
 from dcnr.protocol import messages as m
+from dcnr.protocol.people import FOLLOWED_MOST
 from dcnr.session.release import CURRENT
 
 JSON = "application/json"
@@ -135,7 +136,8 @@ async def _submit(request: Request, fields: Fields) -> dict[str, Any]:
             reason_code="not_rated",
         )
     check_batch(len(texts), sum(map(len, texts)))
-    return await people_of(request).calls.document(m.SubmitExamples(key=key_of(request), examples=texts))
+    message = m.SubmitExamples(key=key_of(request), examples=texts, edited=fields.text("edited")[:100])
+    return await people_of(request).calls.document(message)
 
 
 async def _submit_question(request: Request, fields: Fields) -> dict[str, Any]:
@@ -155,6 +157,13 @@ async def _own(request: Request, fields: Fields) -> dict[str, Any]:
     return await people_of(request).calls.document(message)
 
 
+async def _followed(request: Request, fields: Fields) -> dict[str, Any]:
+    ids = tuple(id[:100] for id in request.query_params.get("ids", "").split(",") if id)
+    if not 0 < len(ids) <= FOLLOWED_MOST:
+        raise fields.wrong("ids", f"1 to {FOLLOWED_MOST} ids, separated by commas")
+    return await people_of(request).calls.document(m.ListSubmissions(key=key_of(request), ids=ids))
+
+
 async def _to_correct(request: Request, fields: Fields) -> dict[str, Any]:
     message = m.ListToCorrect(key=key_of(request), before=fields.integer("before", 0, 0, NUMBER_MOST))
     return await people_of(request).calls.document(message)
@@ -164,7 +173,8 @@ async def _withdraw(request: Request, fields: Fields) -> dict[str, Any]:
     """Withdraws submissions, waits briefly for the standbys, and names those that lack the withdrawal."""
     everything = fields.flag("all")
     ids = () if everything else (fields.text("submission")[:100],)
-    message = m.WithdrawExamples(key=key_of(request), submissions=ids, everything=everything)
+    seen = fields.integer("seen", 0, 0, NUMBER_MOST)
+    message = m.WithdrawExamples(key=key_of(request), submissions=ids, everything=everything, seen=seen)
     calls = people_of(request).calls
     reply = await calls.document(message)
     # A standby that has queued the withdrawal lists itself first. The others can only learn of it from the store.
@@ -189,7 +199,8 @@ async def _review(request: Request, fields: Fields) -> dict[str, Any]:
         after=after,
         reason=reason,
         documents=documents,
-        seen_at=fields.integer("seen_at", 0, 0, NUMBER_MOST),
+        seen_at=fields.integer("seen", 0, 0, NUMBER_MOST),
+        private=fields.flag("private"),
     )
     return await _next_to_review(request, message)
 
@@ -226,6 +237,7 @@ ROUTES = (
     route("serving", _serving, MEMBERS),
     route("submissions", _own, PEOPLE),
     route("submissions", _submit, MEMBERS, post=JSON),
+    route("submissions/status", _followed, PEOPLE),
     route("submissions/preview", _read_file, MEMBERS, post="application/octet-stream"),
     route("submissions/withdraw", _withdraw, PEOPLE, post=JSON),
     route("review", _review, MEMBERS, post=JSON),

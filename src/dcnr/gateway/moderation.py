@@ -42,12 +42,15 @@ async def _unanswered(request: Request, fields: Fields) -> dict[str, Any]:
     while page["before"] and len(submissions) < GROUPED_MOST:
         page = await _as_moderator(request, m.SearchSubmissions(status=UNANSWERED, before=page["before"]))
         submissions += page["submissions"]
-    return {"questions": await frequent_questions(submissions, Matcher(people_of(request).library.encode))}
+    questions = await frequent_questions(submissions, Matcher(people_of(request).library.encode))
+    return {"questions": questions, "seen": max((submission["seen"] for submission in submissions), default=0)}
 
 
 async def _moderate(request: Request, fields: Fields) -> dict[str, Any]:
     id, action, reason = fields.text("submission")[:100], fields.text("action"), fields.text("reason")
-    return await _as_moderator(request, m.ModerateSubmission(submission=id, action=action, reason=reason, via="page"))
+    seen = fields.integer("seen", 0, 0, NUMBER_MOST)
+    message = m.ModerateSubmission(submission=id, action=action, reason=reason, via="page", seen=seen)
+    return await _as_moderator(request, message)
 
 
 async def _keep_addressing(request: Request, fields: Fields) -> dict[str, Any]:

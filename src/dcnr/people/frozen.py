@@ -1,4 +1,4 @@
-"""Decides whether a frozen dataset holds a text that has been withdrawn since. No machine gets such a dataset."""
+"""Decides whether a frozen dataset holds a text that has been withdrawn or rejected as private since. No machine gets such a dataset."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from dcnr.people.submissions import Submissions
 
 
 def has_withdrawn_text(state: Submissions, dataset: str, queued: Collection[str] = ()) -> bool:
-    """Whether a dataset was frozen with an example or a document that is withdrawn, erased or deleted. ``queued``: the ids of further
-    submissions, whose withdrawals wait at a standby."""
+    """Whether a dataset was frozen with an example or a document that is withdrawn, erased, deleted or rejected for private
+    information. ``queued``: the ids of further submissions, whose withdrawals wait at a standby."""
     if (version := state.datasets.get(dataset)) is None:
         return False
-    for submission in filter(None, map(state.by_id.get, (*state.withdrawn, *queued))):
+    for submission in filter(None, map(state.by_id.get, (*state.withdrawn, *state.private, *queued))):
         if submission.trains and submission.was_approved(version.position):
             return True
         if submission.id in version.documents and not _has_newer_edition(state, submission):

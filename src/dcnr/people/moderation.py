@@ -1,4 +1,4 @@
-"""Decisions about submissions after their review, and about documents. Each returns an entry that older orchestrators would skip."""
+"""The decisions of producers and organizers about submissions after their review, and about documents."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Any
 
 from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
 from dcnr.people import versions
+from dcnr.people.actions import Decision, Overtaken
 from dcnr.people.log import Entry
 from dcnr.people.organizers import Actor
 from dcnr.people.submission import (
@@ -29,6 +30,15 @@ _NUMBER_DIGITS = 18
 STATUSES = (PENDING, APPROVED, REJECTED, REMOVED, WITHDRAWN, UNANSWERED, REPLACED, OUTDATED)
 _OUTCOMES = {"remove": REMOVED, "reopen": PENDING, "delete": WITHDRAWN}
 """The status that each action of a producer gives a submission."""
+_OVERTAKEN = {
+    PENDING: Overtaken(by="submission_pending"),
+    APPROVED: Overtaken(by="submission_approved"),
+    REJECTED: Overtaken(by="submission_rejected"),
+    REMOVED: Overtaken(by="submission_removed"),
+    WITHDRAWN: Overtaken(by="submission_withdrawn"),
+    REPLACED: Overtaken(by="submission_replaced"),
+    OUTDATED: Overtaken(by="submission_outdated"),
+}
 
 
 def checked_reason(reason: str) -> str:
@@ -93,37 +103,34 @@ def change_details(state: Submissions, id: str, details: Entry, who: Entry) -> E
     return who | details | {"do": "details", "id": id}
 
 
-def undo(state: Submissions, person: str, id: str, unix_s: float) -> Entry | None:
-    """Takes back a person's review. The submission is then decided by the other reviews, or waits again."""
-    submission = find(state, id)
-    if submission.status in (REMOVED, WITHDRAWN, REPLACED, OUTDATED):
-        raise Refused(
-            f"the submission has been {submission.status} since, so its review cannot be undone",
-            reason_code="review_final",
-        )
-    if person not in submission.reviews:
-        return None
-    if versions.is_last_left(state, submission):
-        raise Refused(
-            "the version that it has replaced was withdrawn, so none would be left", reason_code="last_version"
-        )
-    return {"do": "undo", "person": person, "id": submission.id, "unix_s": unix_s}
+def overtaken(state: Submissions, submission: Submission) -> Overtaken:
+    """Returns the outcome of an action that expected a submission in another status."""
+    if submission.id in state.private and submission.status == REJECTED:
+        return Overtaken(by="submission_private")
+    return _OVERTAKEN.get(submission.status, Overtaken(by="submission_revised"))
 
 
-def moderate(submission: Submission, action: str, who: Entry) -> Entry | None:
-    """Logs a producer's action. To remove a document always deletes its text. ``who``: who acts, when and why."""
+def moderate(state: Submissions, submission: Submission, action: str, who: Entry, seen: int = 0) -> Decision:
+    """Logs a producer's action. To remove a document always deletes its text. ``who``: who acts, when and why.
+    ``seen``: the log position at which the submission was shown; 0 = the present one."""
     if action not in _OUTCOMES:
         raise UsageError(f"unknown action {action[:40]!r}: expected remove, reopen or delete")
     action = "delete" if submission.document and action == "remove" else action
     if submission.status == _OUTCOMES[action]:
         return None
+    if 0 < seen < submission.changed_at:
+        return overtaken(state, submission)
+    along = versions.removed_along(state, submission)
+    if any(0 < seen < version.changed_at for version in along):
+        return Overtaken(by="submission_versions")
     if submission.status == WITHDRAWN:
         raise Refused(
             f"submission {submission.number} was withdrawn or deleted, and its text is gone", reason_code="removed"
         )
     if action == "reopen" and not submission.author:
         raise Refused("a document that a producer has added has no review: remove it instead")
-    return who | {"do": action, "id": submission.id}
+    entry = who | {"do": action, "id": submission.id}
+    return entry | {"ids": [version.id for version in along]} if along and action == "delete" else entry
 
 
 def to_correct(state: Submissions) -> list[Submission]:

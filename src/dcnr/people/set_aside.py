@@ -13,7 +13,8 @@ from typing import Any
 from dcnr.documents.content.editions import Details
 from dcnr.errors import Refused, UnknownName
 from dcnr.model.graph import json_bytes
-from dcnr.people import joining, machines, moderation, standing, versions
+from dcnr.people import joining, machines, moderation, reviews, standing, versions
+from dcnr.people.actions import Decision, Overtaken
 from dcnr.people.directory import DECLINED, NAME_CHARACTERS, Directory, Person, no_key
 from dcnr.people.log import Entry, LogState, checked_time
 from dcnr.people.organizers import Actor
@@ -94,6 +95,8 @@ def needs_no_governor(decision: Entry, named: Collection[str]) -> bool:
             or decision["do"] in ("revoke", "unconfirm")
             or (decision["do"], decision.get("state")) == ("machine", DECLINED)
         )
+    if decision["log"] == "submissions":
+        return bool(decision["do"] == "private")
     return bool(decision["log"] == "certificates")
 
 
@@ -179,6 +182,8 @@ def actor_of(entry: Mapping[str, Any]) -> Actor:
 def decide_in_submissions(state: Submissions, directory: Directory, decision: Entry) -> Entry | None:
     """Returns the entry that applies a review or a producer's decision about a submission. Raises :class:`~dcnr.errors.DCNRError`."""
     id, unix_s = state.queued.get(decision["id"]) or decision["id"], checked_time(decision["unix_s"])
+    if decision["do"] == "private":
+        return _take_out(state, id, decision, unix_s)
     if id in state.withdrawn:
         return None
     submission, reason = moderation.find(state, id), moderation.checked_reason(decision.get("reason", ""))
@@ -187,11 +192,29 @@ def decide_in_submissions(state: Submissions, directory: Directory, decision: En
         details = {name: decision[name] for name in Details.__slots__ if name in decision}
         return moderation.change_details(state, id, details, who)
     if decision["do"] in ("remove", "reopen"):
-        return moderation.moderate(submission, decision["do"], who | {"reason": reason})
+        return _applied(moderation.moderate(state, submission, decision["do"], who | {"reason": reason}))
     reviewer = _known(directory.people | directory.removed, decision["person"])
     if decision["do"] == "undo":
-        return moderation.undo(state, reviewer.id, id, unix_s)
-    return state.review(reviewer.id, id, bool(decision["approve"]), reason, unix_s)
+        return _applied(reviews.undo(state, reviewer.id, id, unix_s))
+    review = reviews.review(state, reviewer.id, id, bool(decision["approve"]), reason, unix_s)
+    return None if isinstance(review, Overtaken) else review  # Others have decided, as if it had come too late.
+
+
+def _applied(decision: Decision) -> Entry | None:
+    if isinstance(decision, Overtaken):
+        raise Refused(f"the submission has changed since ({decision.by.removeprefix('submission_')})")
+    return decision
+
+
+def _take_out(state: Submissions, id: str, decision: Entry, unix_s: float) -> Entry | None:
+    """Repeats a rejection for private information. It also counts without its reviewer, and for a text that is deleted."""
+    if id not in state.by_id or id in state.private or not state.by_id[id].author:
+        return None
+    marks, person = [str(mark) for mark in decision["marks"]], str(decision.get("person", ""))
+    if not person or person in state.erased or id in state.withdrawn:
+        return {"do": "private", "private": {id: marks}, "unix_s": unix_s}
+    reason = moderation.checked_reason(decision.get("reason", ""))
+    return _applied(reviews.reject_as_private(state, person, id, marks, reason, unix_s))
 
 
 def predecessor(state: Submissions, entry: Mapping[str, Any], name: str) -> Submission | None:

@@ -53,6 +53,8 @@ class Submission:
     """Id of the organizer who has added a document."""
     revised_at: int = 0
     """Number of the newest log entry that has changed what reviewers judge: a correction's passages, or what a version replaces."""
+    changed_at: int = 0
+    """Number of the newest log entry that has added the submission or changed its status."""
     references: Mapping[str, Any] | None = None
     """The ``passages``, ``excerpts`` and ``quotation`` that a correction has in place of those in its text."""
     suspended: Mapping[str, Any] | None = None

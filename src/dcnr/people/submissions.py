@@ -1,5 +1,5 @@
 """The state of all submissions, which are examples and documents: their reviews, withdrawals, and the dataset versions that were frozen
-from them. It has no texts. :mod:`~.moderation` has further decisions."""
+from them. It has no texts. :mod:`~.reviews` and :mod:`~.moderation` have further decisions."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from typing import Any
 from dcnr.documents.content.editions import Details
 from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, Unavailable, UnknownName
-from dcnr.people.directory import OWNER, Person
+from dcnr.people.directory import Person
 from dcnr.people.examples import RatedExample
 from dcnr.people.labels import placeholder
 from dcnr.people.log import DAMAGED, DOCUMENT, Entry, LogState, text_key
@@ -89,6 +89,8 @@ class Submissions(LogState):
         """Each person's submissions that are not withdrawn, the oldest first."""
         self.withdrawn: set[str] = set()
         """Ids of deleted texts, including those that were stored but never logged. They cannot be submitted again."""
+        self.private: dict[str, list[str]] = {}
+        """The marks (:mod:`~.private`) of the submissions that were rejected for private information and not reopened since, by id."""
         self.queued: dict[str, str] = {}
         """The ids under which standbys have queued submissions that were logged with another id, or were withdrawn first ('')."""
         self.emptied: dict[str, float] = {}
@@ -223,17 +225,6 @@ class Submissions(LogState):
             return self.withdraw([submission.id] if person in (None, submission.author) else [])
         return None if queued in self.queued else {"do": "withdraw", "ids": [queued], "queued": {queued: ""}}
 
-    def review(self, person: str, id: str, approve: bool, reason: str = "", unix_s: float = 0.0) -> Entry | None:
-        """Logs a review. It has no effect if the person has reviewed the submission, or if that is decided or withdrawn."""
-        if (submission := self.by_id.get(id)) is None:
-            raise UnknownName("there is no such submission", reason_code="removed")
-        if submission.author == person and person != OWNER:
-            raise Refused("nobody reviews their own submission", reason_code="own_submission")
-        entry = {"do": "review", "person": person, "id": id, "approve": approve, "unix_s": unix_s}
-        if reason and not approve:
-            entry["reason"] = reason
-        return entry if submission.is_reviewable(person) else None
-
     def own(self, person: str, ids: Sequence[str]) -> None:
         """Raises :class:`UnknownName` unless the person is the author of all these submissions."""
         if any(id not in self.by_id or self.by_id[id].author != person for id in ids):
@@ -308,6 +299,7 @@ class Submissions(LogState):
         yield "encoder", self.encoder
         yield "withdrawn", sorted(self.withdrawn, key=str)
         for name in (
+            "private",
             "queued",
             "emptied",
             "erased",
@@ -355,6 +347,8 @@ class Submissions(LogState):
     def _apply(self, entry: Entry) -> None:
         try:
             self._change(entry)
+            for id, marks in entry.get("private", {}).items():
+                self._take_out(self.by_id[id], marks, entry)
         finally:
             while self._unsettled:
                 self._settle(*self._unsettled.popitem())
@@ -388,7 +382,7 @@ class Submissions(LogState):
                     self._rebind(self.by_id[id], rebinding["changes"], rebinding["references"])
             case "encoder":
                 self.encoder = str(entry["id"])
-            case "review" if self.by_id[entry["id"]].is_reviewable(entry["person"]):
+            case "review" if "private" not in entry and self.by_id[entry["id"]].is_reviewable(entry["person"]):
                 submission = self.by_id[entry["id"]]
                 submission.entries.append(self.position)
                 submission.reviews[entry["person"]] = bool(entry["approve"])
@@ -410,6 +404,7 @@ class Submissions(LogState):
     def _add(self, id: str, author: str, unix_s: float, **content: Any) -> None:
         submission = Submission(id=id, number=len(self.all) + 1, author=author, unix_s=unix_s, **content)
         if self.by_id.setdefault(submission.id, submission) is submission:
+            submission.changed_at = self.position
             self.all.append(submission)
             self.by_author.setdefault(submission.author, {})[submission.id] = submission
             self.counts[PENDING] += 1
@@ -451,6 +446,15 @@ class Submissions(LogState):
             self.by_author[submission.author].pop(submission.id, None)
             self._become(submission, WITHDRAWN)
 
+    def _take_out(self, submission: Submission, marks: list[str], entry: Entry) -> None:
+        """Rejects a submission for private information, whatever its reviews say."""
+        self.private[submission.id] = marks
+        if submission.status != WITHDRAWN:
+            self._become(submission, REJECTED)
+        if entry["do"] == "review":
+            submission.entries.append(self.position)
+            submission.reviews[entry["person"]] = False
+
     def _erase(self, person: str) -> None:
         self.erased_at = self.position
         if person not in self.erased:
@@ -464,8 +468,10 @@ class Submissions(LogState):
     def _moderate(self, submission: Submission, entry: Entry) -> None:
         submission.entries.append(self.position)
         if entry["do"] == "delete":
-            self._withdraw([submission.id])
+            self._withdraw([*entry.get("ids", ()), submission.id])
             return
+        if entry["do"] == "reopen":
+            self.private.pop(submission.id, None)
         self._become(submission, REMOVED)
         if submission.suspended:
             submission.suspended = {**submission.suspended, "reviews": None}
@@ -520,7 +526,7 @@ class Submissions(LogState):
                 self._unsettled[submission.lineage] = submission
         self.counts[submission.status] -= 1
         self.counts[status] += 1
-        submission.status = status
+        submission.status, submission.changed_at = status, self.position
 
     def _settle(self, lineage: str, cause: Submission) -> None:
         """Puts the version of a document in use that was approved last. ``cause``: the version whose status has changed."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import InvalidData, UnknownName
-from dcnr.people.log import Entry
 from dcnr.people.submission import APPROVED, REPLACED, WITHDRAWN, Submission
 from dcnr.people.submissions import Submissions
 
@@ -84,11 +83,11 @@ def replaced_by_official(
     return previous
 
 
-def delete_others(state: Submissions, version: Submission) -> Entry | None:
-    """Logs the first step of the removal of a version in use. Waiting and rejected versions go too, because they have most of its text.
-    It is an entry of its own, so that older orchestrators delete them too."""
+def removed_along(state: Submissions, version: Submission) -> list[Submission]:
+    """Returns what the removal of a submission deletes besides. A version in use takes the others along, also the waiting and rejected
+    ones, because they have most of its text."""
     lineage = state.lineages.get(version.lineage, ()) if version.status == APPROVED else ()
-    return state.withdraw(other.id for other in lineage if other is not version)
+    return [other for other in lineage if other is not version and other.status != WITHDRAWN]
 
 
 def removed_with(state: Submissions, submission: Submission) -> list[Submission]:

@@ -198,6 +198,8 @@ class ModerateSubmission(Message):
     via: str = ""
     """``page`` if a gateway acts for the holder of its API key."""
     by: CallerKey = ""
+    seen: int = 0
+    """The log position at which the submission was shown; 0 = the action applies to its present state."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

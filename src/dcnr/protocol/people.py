@@ -9,6 +9,9 @@ from dataclasses import dataclass
 
 from dcnr.protocol.base import CallerKey, CallerReader, Message, Privacy
 
+FOLLOWED_MOST = 50
+"""Most ``ids`` of a :class:`ListSubmissions`."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Document(Message):
@@ -202,6 +205,8 @@ class SubmitExamples(Message):
     key: str
     examples: tuple[bytes, ...]
     """Each a serialized :class:`~dcnr.people.examples.RatedExample`."""
+    edited: str = ""
+    """Id of the submission whose edited version this is. It passes on a rejection for private information."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -211,6 +216,8 @@ class WithdrawExamples(Message):
     key: str
     submissions: tuple[str, ...]
     everything: bool = False
+    seen: int = 0
+    """The log position at which the submissions were shown; 0 = the withdrawal applies to their present state."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -222,6 +229,8 @@ class ListSubmissions(Message):
     """Only submissions with a lower number; 0 = all."""
     documents: bool = False
     """Whether the caller can show documents. Otherwise the reply only has examples."""
+    ids: tuple[str, ...] = ()
+    """Asks instead for the status of these submissions, as far as the person has submitted or reviewed them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -238,7 +247,9 @@ class ReviewSubmission(Message):
     documents: bool = False
     """Whether the caller can show documents. Otherwise the next submission is an example."""
     seen_at: int = 0
-    """The ``position`` of the reply that showed the submission. If it must be reviewed anew since, it is shown again instead."""
+    """The log position at which the submission was shown. If it must be reviewed anew since, it is shown again instead."""
+    private: bool = False
+    """Whether the rejection is for private information. Then it also counts after an approval, until the submission is reopened."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

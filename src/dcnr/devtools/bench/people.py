@@ -55,7 +55,7 @@ def fill(store: Path, count: int, pending: int) -> None:
         (store / text_key(id)).write_bytes(text)
         append(state.submit(author, {id: True}, 0.0))
         if number < count - pending:
-            append(state.review("reviewer", id, True))
+            append({"do": "review", "person": "reviewer", "id": id, "approve": True, "unix_s": 0.0})
 
 
 async def _restart(network: LocalNetwork) -> float:

@@ -21,6 +21,11 @@ export function Dialog({ title, buttons, onClose, children }) {
     </dialog>`;
 }
 
+// The list of the things that an action deletes or ends.
+export const Goes = ({ texts }) =>
+  texts.length > 0 &&
+  html`<ul class="points goes" tabindex="0">${texts.map((text) => html`<li dir="auto">${text}</li>`)}</ul>`;
+
 // Asks whether to do what the button `action` names. `goes` has a text for each thing that this deletes or ends.
 // The dialog closes when `onConfirm(write)` has succeeded. If that is overtaken, it says by what, and can only be closed.
 export function Confirm({ title, action, goes = [], disabled = false, onConfirm, onClose, children }) {
@@ -36,7 +41,7 @@ export function Confirm({ title, action, goes = [], disabled = false, onConfirm,
   return html`
     <${Dialog} title=${title} buttons=${buttons} onClose=${onClose}>
       ${children}
-      ${goes.length > 0 && html`<ul class="points goes">${goes.map((text) => html`<li dir="auto">${text}</li>`)}</ul>`}
+      <${Goes} texts=${goes} />
       <${Failure} error=${error} />
     <//>`;
 }

@@ -66,15 +66,18 @@ const Audience = ({ me, example }) => html`
 
 // Asks before `examples` are submitted. `children` come above them. `onClose` gets the reply, or false if the person
 // has cancelled, or nothing if the browser has closed the dialog, as it does at the second Escape.
-// `isCorrection`: the dialog has a field for the answer, and its preview is folded.
-export function Sharing({ me, examples, ready = true, edited = false, isCorrection, onClose, children }) {
+// `isCorrection`: the dialog has a field for the answer, and its preview is folded. `replaces`: the id of the
+// submission whose edited version this is.
+export function Sharing({ me, examples, ready = true, edited = false, isCorrection, replaces, onClose, children }) {
   const dialog = useRef();
   const [all, setAll] = useState(false);
   const more =
     !all &&
     examples.length > SHOWN &&
     html`<button class="more" onClick=${() => setAll(true)}>${t("share.all", { count: examples.length })}</button>`;
-  const [submit, { busy, error }] = useAction(async () => onClose(await send("api/v1/submissions", { examples })));
+  const [submit, { busy, error }] = useAction(async () =>
+    onClose(await send("api/v1/submissions", { examples, edited: replaces })),
+  );
   useLayoutEffect(() => {
     dialog.current.showModal();
     (dialog.current.querySelector("textarea") ?? dialog.current.querySelector("h2")).focus();

@@ -1,13 +1,15 @@
 // What the views of authors, reviewers and moderators share: a submission, lists of them, and the dialog for a reason.
 
+import { useWrite } from "./actions.js";
+import { Dialog, Goes } from "./dialogs.js";
 import { useDraft } from "./drafts.js";
 import { Failure, failure } from "./failures.js";
-import { useAction } from "./live.js";
+import { usePolling } from "./live.js";
 import { Search, useSome } from "./parts.js";
 import { Example, publicNotice } from "./sharing.js";
 import { Quotation } from "./sources.js";
 import { t } from "./texts.js";
-import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+import { html, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { bytes, moment } from "./words.js";
 
 export const STATUS = {
@@ -22,6 +24,7 @@ export const STATUS = {
   replaced: ["stopped", t("versions.status_replaced")],
 };
 const CHANGED = ["starting", t("versions.status_changed")];
+const PRIVATE = ["failed", t("submission.private")];
 const REASONS = [
   t("reason.wrong"),
   t("reason.unclear"),
@@ -31,12 +34,32 @@ const REASONS = [
 ];
 const REASON_CHARACTERS = 470; // With the longest of `REASONS`, that is below the server's limit.
 const PASSAGES_AT_ONCE = 10;
+const TITLE_CHARACTERS = 100;
 
 // Returns the tone and the text of a submission's status.
-export function statusOf({ status, detail, unanswered }) {
+export function statusOf({ status, detail, unanswered, private: isPrivate }) {
+  if (isPrivate && status === "rejected") return PRIVATE;
   if (detail === "changed") return CHANGED;
   return STATUS[unanswered ? "unanswered" : detail] ?? STATUS[status];
 }
+
+// Names a submission of a list by its file or its question, or by its number if its text is gone.
+export function titleOf({ number, document, example }) {
+  const title = document?.name ?? example?.prompt.at(-1).content;
+  if (!title) return t("submission.numbered", { number });
+  return title.length > TITLE_CHARACTERS ? `${title.slice(0, TITLE_CHARACTERS)}…` : title;
+}
+
+// Describes each version that a deletion takes along, for a confirmation.
+export const versionsGoing = (versions = []) =>
+  versions.map((version) =>
+    t("submission.version", {
+      name: version.name,
+      author: version.author || t("moderation.producer"),
+      time: moment(version.unix_s),
+      status: statusOf(version)[1],
+    }),
+  );
 
 // Names the corrections that a reply reports because their passages have changed.
 export function Corrections({ reply }) {
@@ -101,6 +124,13 @@ export function Content({ one: { id, status, unanswered, document, example } }) 
     <${Example} example=${example} />`;
 }
 
+// Holds what a list says after an action. It scrolls into view when it is `about` something new.
+export function Notice({ about, children }) {
+  const notice = useRef();
+  useEffect(() => void (about && notice.current.scrollIntoView({ block: "center" })), [about]);
+  return html`<div ref=${notice} class="column">${children}</div>`;
+}
+
 // An entry of a list. `actions`: buttons for its first row. `children` follow its content.
 export const Submission = ({ one, actions, children }) => html`
   <article class="submission">
@@ -108,69 +138,83 @@ export const Submission = ({ one, actions, children }) => html`
       ${one.status && html`<span class="state ${statusOf(one)[0]}">${statusOf(one)[1]}</span>`}
       <time class="muted note">${moment(one.unix_s)}</time>${actions}
     </div>
+    ${one.private && one.status !== "withdrawn" && html`<p class="muted note">${t("submission.private_help")}</p>`}
     ${one.reasons?.map((reason) => html`<p><b>${t("reason.label")}</b> <bdi>${reason}</bdi></p>`)}
     <${Content} one=${one} />${children}
   </article>`;
 
-// A list whose pages `fetchPage(last)` returns, given the last submission so far. It starts anew when `inputs` change.
-// Returns the newest page with all submissions so far, the end of the list, and a function that replaces the
-// submissions and loads more.
-export function usePages(fetchPage, inputs) {
+// A list whose pages `fetchPage(last)` returns, given the last submission so far. It starts anew when `inputs` change,
+// and follows the server if it is `polled`.
+// Returns the first page with all submissions so far, the end of the list, and a function that loads those anew.
+export function usePages(fetchPage, inputs, { polled = true } = {}) {
   const [{ list, error }, setState] = useState({});
   const newest = useRef(0);
-  async function load(old) {
-    const [request, shown] = [++newest.current, old?.submissions ?? []];
-    const outcome = await fetchPage(shown.at(-1)).then(
-      // The numbers of examples that wait at a standby change when an older one is withdrawn.
-      (page) => ({
-        list: {
-          ...page,
-          submissions: [...shown, ...page.submissions.filter(({ id }) => !shown.some((one) => one.id === id))],
-        },
-      }),
-      (error) => ({ list: old, error }),
+  // A timer or a running action may hold the returned function from an earlier render.
+  const reload = useRef();
+  async function pagesAfter(old, least) {
+    const shown = old?.submissions ?? [];
+    const page = await fetchPage(shown.at(-1));
+    // The numbers of examples that wait at a standby change when an older one is withdrawn.
+    const added = page.submissions.filter(({ id }) => !shown.some((submission) => submission.id === id));
+    const grown = { ...page, ...old, more: page.more, submissions: [...shown, ...added] };
+    return grown.more && added.length && grown.submissions.length < least ? pagesAfter(grown, least) : grown;
+  }
+  async function load(old, least = 0, kept = old) {
+    const request = ++newest.current;
+    const outcome = await pagesAfter(old, least).then(
+      (grown) => ({ list: grown }),
+      (error) => ({ list: kept, error }),
     );
     if (request === newest.current) setState(outcome);
   }
-  useEffect(() => void load(), inputs);
+  reload.current = () => load(undefined, list?.submissions.length, list);
+  // Polling also calls at once. That call is skipped, because it comes before this effect's first load has ended.
+  const isLoaded = useRef(false);
+  useEffect(() => {
+    isLoaded.current = false;
+    load().then(() => {
+      isLoaded.current = true;
+    });
+  }, inputs);
+  usePolling(() => polled && isLoaded.current && reload.current(), [polled]);
   const end = html`
     ${!list && !error && html`<p class="empty">${t("common.loading")}</p>`}<${Failure} error=${error} />
-    ${
-      (error || list?.more) &&
-      html`
-        <button class="more" onClick=${() => load(list)}>
-          ${error ? t("common.try_again") : t("common.show_more")}
-        </button>`
-    }`;
-  return [
-    list,
-    end,
-    (submissions, reload = true) =>
-      reload ? load({ ...list, submissions }) : setState({ list: { ...list, submissions } }),
-  ];
+    ${error && html`<button class="more" onClick=${reload.current}>${t("common.try_again")}</button>`}
+    ${!error && list?.more && html`<button class="more" onClick=${() => load(list)}>${t("common.show_more")}</button>`}`;
+  return [list, end, () => reload.current()];
 }
 
-// Asks for the reason of an `action`, such as "Reject", on the submission `id`. It stays open if `onReason` fails.
-export function Reason({ me, id, action, onReason, onClose, children }) {
-  const dialog = useRef();
-  const [typed, setTyped] = useDraft(me, `reason/${id}`);
-  const [submit, { busy, error }] = useAction(async (chosen) => {
-    await onReason([chosen, typed.trim()].filter(Boolean).join(": "));
+// Asks for the reason of an `action`, such as "Reject", on a `submission`, and runs `onReason(write, verdict)`. The verdict
+// has the `reason`, and whether that is `private` information. The dialog stays open if `onReason` fails. With `goes`,
+// a text for each thing that the action deletes, a tap on a reason only chooses it.
+export function Reason({ me, submission, action, goes, onReason, onClose, children }) {
+  const [typed, setTyped] = useDraft(me, `reason/${submission.id}`);
+  const [marked, setMarked] = useState();
+  const [submit, { busy, error }] = useWrite(async (write, chosen) => {
+    const reason = [chosen, typed.trim()].filter(Boolean).join(": ");
+    await onReason(write, { reason, private: chosen === t("reason.private") });
     setTyped();
     onClose();
   });
-  useLayoutEffect(() => dialog.current.showModal(), []);
+  const choice = (text) => html`
+    <button
+      class="quiet"
+      disabled=${busy}
+      aria-pressed=${goes && String(text === marked)}
+      onClick=${() => (goes ? setMarked(text) : submit(text))}
+    >
+      ${text}
+    </button>`;
+  const buttons = error?.reply
+    ? html`<button onClick=${onClose}>${t("common.close")}</button>`
+    : html`
+      <button class="quiet" onClick=${onClose}>${t("common.cancel")}</button>
+      <button disabled=${busy || !(marked || typed.trim())} onClick=${() => submit(marked)}>${action}</button>`;
   return html`
-    <dialog ref=${dialog} aria-label=${action} onClose=${onClose}>
-      <h2>${t("reason.title", { action })}</h2>
-      <p class="muted">
-        ${children} ${t("reason.audience")}
-      </p>
-      <div class="row verdicts">
-        ${REASONS.map(
-          (text) => html`<button class="quiet" disabled=${busy} onClick=${() => submit(text)}>${text}</button>`,
-        )}
-      </div>
+    <${Dialog} title=${t("reason.title", { action })} buttons=${buttons} onClose=${onClose}>
+      <${Goes} texts=${goes ?? [titleOf(submission)]} />
+      <p class="muted">${children} ${t("reason.audience")}</p>
+      <div class="row verdicts">${REASONS.map(choice)}</div>
       <label class="field">
         ${t("reason.own")}
         <textarea
@@ -181,11 +225,7 @@ export function Reason({ me, id, action, onReason, onClose, children }) {
         />
       </label>
       <${Failure} error=${error} />
-      <div class="row end">
-        <button class="quiet" onClick=${onClose}>${t("common.cancel")}</button>
-        <button disabled=${busy || !typed.trim()} onClick=${() => submit()}>${action}</button>
-      </div>
-    </dialog>`;
+    <//>`;
 }
 
 // Says which datasets keep the text of a submission that was removed or withdrawn.

@@ -33,7 +33,7 @@ class Audiences:
     ) -> None:
         self._effects, self._submissions, self._releases, self._sessions = effects, submissions, releases, sessions
         self._withdrawals = 0
-        """Number of withdrawn texts when the sessions were last checked."""
+        """Number of withdrawn and private texts when the sessions were last checked."""
         submissions.log.on_entry = self._check_withdrawals
 
     async def of_dataset(self, dataset: str) -> Standing:
@@ -88,7 +88,8 @@ class Audiences:
                 self._effects.flows.start(owner.check_access())
 
     def _check_withdrawals(self) -> None:
-        if self._withdrawals != (count := len(self._submissions.log.state.withdrawn)):
+        state = self._submissions.log.state
+        if self._withdrawals != (count := len(state.withdrawn) + len(state.private)):
             self._withdrawals = count
             self._effects.after(0.0, self.check_sessions)
 

@@ -18,7 +18,7 @@ from dcnr.orchestrator.people.older import FindOlder, refuse_beside_older
 from dcnr.orchestrator.people.rebinding import BATCH_PASSAGES, BATCH_PAUSE_S, Rebinding
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.people import moderation, set_aside, versions
+from dcnr.people import moderation, private, set_aside, versions
 from dcnr.people.corrections import has_had_corrections
 from dcnr.people.directory import Person
 from dcnr.people.examples import EXAMPLE_BYTES
@@ -106,7 +106,7 @@ class StoredDocuments:
                 return moderation.change_details(state, id, details, who) if is_newer else None
             if (document.former or document.changed) and present is not previous:
                 raise Unavailable(f"{document.name} was replaced or removed meanwhile: add it again")
-            return authored(entry, author)
+            return authored(private.with_repeats(state, entry, {id: document}), author)
 
         await submissions.log.commit(decide)
         added = state.by_id[id]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from itertools import islice
 from typing import Any
 
@@ -13,7 +12,7 @@ from dcnr.orchestrator.people.older import FindOlder, refuse_beside_older
 from dcnr.orchestrator.people.rebinding import Rebinding
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import PAGE, StoredSubmissions
-from dcnr.people import moderation, versions
+from dcnr.people import moderation, private, reviews, versions
 from dcnr.people.directory import Directory
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import Entry
@@ -47,33 +46,50 @@ class Moderation:
         self._older = older
 
     async def review(self, person: str, message: m.ReviewSubmission) -> dict[str, Any]:
-        """Logs a review, and returns the next submission. One that has changed since the reviewer saw it is returned again, as ``stale``."""
-        seen = (await self._rebinding.check()).by_id.get(message.submission)
-        if seen and 0 < message.seen_at < seen.revised_at and seen.is_reviewable(person):
-            return await self._with_changes(await self._submissions.for_review(person, seen)) | {"stale": True}
-        reply = await self._rebinding.naming(lambda: self._submissions.review(person, message))
-        if "corrections" in reply:  # They wait now, and have lower numbers than the document.
-            reply |= await self._submissions.review(person, replace(message, submission="", after=0))
-        return await self._with_changes(reply)
+        """Logs a review, if there is one, and returns the next submission. Its author and the other reviews stay hidden.
+        ``reviewed`` says whether the person's verdict is among the reviews, as after a repeated request."""
+        state, reply = await self._rebinding.check(), dict[str, Any]()
+        if message.submission:
+            reply = await self._rebinding.naming(lambda: self._log_review(person, message))
+            reviewed = state.by_id[message.submission]
+            reply["reviewed"] = reviewed.reviews.get(person) == message.approve
+            if reviewed.is_reviewable(person):  # It was revised, and is shown again.
+                return reply | await self._with_changes(await self._submissions.for_review(person, reviewed))
+        after = (
+            0 if "corrections" in reply else message.after
+        )  # They wait now, and have lower numbers than the document.
+        waiting = (other for other in state.to_review(person, after) if message.documents or not other.document)
+        return reply | await self._with_changes(await self._submissions.for_review(person, next(waiting, None)))
+
+    async def _log_review(self, person: str, message: m.ReviewSubmission) -> dict[str, Any]:
+        log, id = self._submissions.log, message.submission
+        reason, unix_s = moderation.checked_reason(message.reason), self._effects.unix_s()
+        if not message.private:
+            approve, seen_at = message.approve, message.seen_at
+            return await log.act(lambda state: reviews.review(state, person, id, approve, reason, unix_s, seen_at))
+        if message.approve:
+            raise UsageError("expected a rejection together with private, found an approval")
+        marks: list[str] = []
+        if id in log.state.by_id and (text := await self._submissions.text(id)):
+            marks = private.logged_marks(_content(log.state.by_id[id], text))
+        return await log.act(lambda state: reviews.reject_as_private(state, person, id, marks, reason, unix_s))
 
     async def undo(self, person: str, id: str) -> dict[str, Any]:
         await refuse_beside_older(self._older, "a review cannot be undone")
-        submissions = self._submissions
-
-        async def undo() -> dict[str, Any]:
-            await submissions.log.commit(lambda state: moderation.undo(state, person, id, self._effects.unix_s()))
-            return {}
-
-        undone, named = moderation.find(await submissions.fresh(), id), await self._rebinding.naming(undo)
+        submissions, unix_s = self._submissions, self._effects.unix_s()
+        undone = moderation.find(await submissions.fresh(), id)
+        outcome = await self._rebinding.naming(
+            lambda: submissions.log.act(lambda state: reviews.undo(state, person, id, unix_s))
+        )
         reply = await submissions.for_review(person, undone if undone.is_reviewable(person) else None)
-        return await self._with_changes(reply) | named
+        return await self._with_changes(reply) | outcome
 
     async def _with_changes(self, reply: dict[str, Any]) -> dict[str, Any]:
         """Adds to the next submission the version that it ``replaces``, or the ``changes`` of its passages."""
         if reply["next"] is None:
             return reply
         state = self._submissions.log.state
-        following, shown = state.by_id[reply["next"]["id"]], reply["next"] | {"seen_at": state.position}
+        following, shown = state.by_id[reply["next"]["id"]], reply["next"] | {"seen": state.position}
         if following.document and (current := state.documents.get(following.lineage)):
             shown["replaces"] = current.id
         if following.suspended:
@@ -93,15 +109,16 @@ class Moderation:
         }
         await refuse_beside_older(self._older, "submissions cannot be removed or reopened")
         submissions = self._submissions
-        submission = moderation.find(await submissions.fresh(), message.submission)
-        if message.action in ("remove", "delete"):
-            await submissions.log.commit(lambda state: versions.delete_others(state, submission))
-        state = await submissions.log.commit(lambda state: moderation.moderate(submission, message.action, who))
+        state = await submissions.fresh()
+        submission = moderation.find(state, message.submission)
+        outcome = await submissions.log.act(
+            lambda state: moderation.moderate(state, submission, message.action, who, message.seen)
+        )
         affected = versions.removed_with(state, submission)
         if submission.status == WITHDRAWN:
             await submissions.delete_texts([version.id for version in affected])
         datasets = [] if message.action == "reopen" else await submissions.datasets_holding(affected)
-        return {"submission": (await self._described([submission]))[0], "datasets": datasets}
+        return outcome | {"submission": (await self._described([submission]))[0], "datasets": datasets}
 
     async def search(self, message: m.SearchSubmissions) -> dict[str, Any]:
         """Returns one page of matching submissions, newest first, and the cursor ``before`` of the next page; 0 = there is none."""
@@ -167,9 +184,23 @@ class Moderation:
                 "reason": entry.get("reason", ""),
             }
 
+        def consequences(submission: Submission) -> dict[str, Any]:
+            """Returns the versions that a deletion takes along, and the log position for which that holds."""
+            state = self._submissions.log.state
+            others = [
+                {"name": (other.document or {})["name"], "author": name(other.author or other.organizer)}
+                | {"number": other.number, "unix_s": other.unix_s}
+                | other.shown_status()
+                for other in versions.removed_along(state, submission)
+            ]
+            return {"removed_along": others, "seen": state.position}
+
+        # They come first, so that a change during the reads makes an action on the older state fail.
+        before = {submission.id: consequences(submission) for submission in submissions}
         shown, histories = await self._submissions.shown(submissions), await self._submissions.histories(submissions)
         return [
             item
+            | before[one.id]
             | {
                 "author": name(one.author or one.organizer),
                 "history": list(map(event, entries)),
@@ -179,13 +210,16 @@ class Moderation:
         ]
 
 
+def _content(submission: Submission, text: bytes) -> RatedExample | DocumentText:
+    return DocumentText.from_bytes(text) if submission.document else RatedExample.from_bytes(text)
+
+
 def _texts_in(submission: Submission, text: bytes) -> list[str]:
     """Returns all that people have written in a submission's stored text."""
-    if submission.document:
-        document = DocumentText.from_bytes(text)
-        return [document.name, document.title, *(f"{one.heading} {one.text}" for one in document.passages)]
-    example = RatedExample.from_bytes(text)
-    return [*(one["content"] for one in example.prompt), example.chosen, example.rejected]
+    content = _content(submission, text)
+    if isinstance(content, DocumentText):
+        return [content.name, content.title, *(f"{passage.heading} {passage.text}" for passage in content.passages)]
+    return [*(turn["content"] for turn in content.prompt), content.chosen, content.rejected]
 
 
 def _folded(text: str) -> str:

@@ -13,6 +13,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.people.actions import outcome_of
 from dcnr.people.directory import Person
 from dcnr.people.examples import RatedExample, check_batch
 from dcnr.people.submission import Submission
@@ -64,7 +65,7 @@ class QueuedSubmissions(StoredSubmissions):
         waiting = (one for one in entries.values() if state.awaits(one.id) and one.id not in retracted)
         return sorted(waiting, key=lambda one: (one.unix_s, one.id)), retracted, state
 
-    async def submit(self, author: Person, serialized: Sequence[bytes]) -> dict[str, Any]:
+    async def submit(self, author: Person, serialized: Sequence[bytes], edited: str = "") -> dict[str, Any]:
         check_batch(len(serialized), sum(map(len, serialized)))
         examples = [RatedExample.from_bytes(data) for data in serialized]
         effects, (waiting, retracted, state) = self._effects, await self._queue()
@@ -83,10 +84,12 @@ class QueuedSubmissions(StoredSubmissions):
 
         await concurrently(effects, keep, new)
         approvals = 0 if effects.community is None else effects.community.charter.approvals
-        return {"submissions": list(by_id), "new": len(new), "approvals": approvals, "waiting": True}
+        reply = {"submissions": list(by_id), "new": len(new), "approvals": approvals, "waiting": True}
+        return outcome_of(entry if new else None) | reply
 
-    async def withdraw(self, person: str, ids: Sequence[str] | None) -> dict[str, Any]:
-        """Queues withdrawals, also of waiting submissions: the store may have those from a call whose reply was lost."""
+    async def withdraw(self, person: str, ids: Sequence[str] | None, seen: int = 0) -> dict[str, Any]:
+        """Queues withdrawals, also of waiting submissions: the store may have those from a call whose reply was lost.
+        What the person has ``seen`` is not compared, because only the store knows the present state."""
         waiting, retracted, state = await self._queue()
         own = [*state.by_author.get(person, ()), *(one.id for one in waiting if one.author == person)]
         chosen = [id for id in own if id not in retracted] if ids is None else ids
@@ -105,7 +108,8 @@ class QueuedSubmissions(StoredSubmissions):
                 "the submission is withdrawn, but the standby does not delete its text: try again",
                 reason_code="not_deleted",
             )
-        return {"withdrawn": len(chosen), "waiting": True}
+        is_new = not retracted.issuperset(set(own).intersection(chosen))
+        return {"outcome": "done" if is_new else "already", "withdrawn": len(chosen), "waiting": True}
 
     async def _by_author(self, person: str) -> dict[str, Submission]:
         waiting, retracted, state = await self._queue()

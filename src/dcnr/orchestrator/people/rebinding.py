@@ -206,6 +206,7 @@ class Rebinding:
         """Reads the versions that are or were approved, each once. Returns whether the store has the texts of all that are in use."""
         versions = (version for lineage in state.lineages.values() for version in lineage)
         ids = [version.id for version in versions if version.approved_at and version.status != WITHDRAWN]
+        ids = [id for id in ids if id not in state.private]
         self._indexed = {id: self._indexed[id] for id in ids if id in self._indexed}
 
         async def read(id: str) -> None:

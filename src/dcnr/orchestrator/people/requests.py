@@ -195,20 +195,22 @@ class People:
                 person = await self._confirmed(key)
                 outcome = await self.directory.act(lambda directory: directory.open_questions(person, opened))
                 return self._profile(person) | outcome
-            case m.SubmitExamples(key=key, examples=examples):
-                return await self.submissions.submit(await self._confirmed(key), examples)
+            case m.SubmitExamples(key=key, examples=examples, edited=edited):
+                return await self.submissions.submit(await self._confirmed(key), examples, edited)
             case m.SubmitQuestion(key=key, question=question):
                 return await self.submissions.submit(await self._confirmed(key), [unanswered(question).to_bytes()])
             case m.ListCorrections(known=known):
                 directory = await self.directory.fresh()
                 return await list_corrections(self._effects, self.submissions, directory, frozenset(known))
-            case m.WithdrawExamples(key=key, submissions=ids, everything=everything):
+            case m.WithdrawExamples(key=key, submissions=ids, everything=everything, seen=seen):
                 person = await self._anybody(key)
-                withdrawal = partial(self.submissions.withdraw, person.id, None if everything else ids)
+                withdrawal = partial(self.submissions.withdraw, person.id, None if everything else ids, seen)
                 return await self._rebinding.naming(withdrawal, questions=not person.unconfirmed)
             case m.ListSubmissions(key=key, before=before, documents=documents):
                 person = await self._anybody(key)
                 await self._rebinding.check()
+                if message.ids:
+                    return await self.submissions.followed(person.id, message.ids)
                 return await self.submissions.own(person.id, before, documents=documents)
             case m.ReviewSubmission(key=key):
                 return await self._moderation.review((await self._confirmed(key)).id, message)

@@ -9,6 +9,7 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -20,7 +21,8 @@ from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.labels import revealed
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
-from dcnr.people import labels, moderation
+from dcnr.people import labels, moderation, private, reviews
+from dcnr.people.actions import outcome_of
 from dcnr.people.corrections import kind_of
 from dcnr.people.directory import Person
 from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
@@ -36,13 +38,15 @@ from dcnr.people.log import (
     text_keys,
     tombstone_key,
 )
-from dcnr.people.submission import PENDING, REJECTED, REMOVED, Submission
+from dcnr.people.submission import PENDING, REJECTED, REMOVED, WITHDRAWN, Submission
 from dcnr.people.submissions import DATASET, Submissions, authored
 from dcnr.protocol import messages as m
+from dcnr.protocol.people import FOLLOWED_MOST
 from dcnr.training.dataset import manifest_key
 
 PAGE = 20
 """Submissions in one page of a list for people."""
+_TITLE_CHARACTERS = 100
 _APPROVED_PAGE = 500
 """Approved submissions in one reply: at most 16 MiB."""
 _DELETE_POLL_S = 0.05
@@ -106,8 +110,9 @@ class StoredSubmissions:
 
     # --- submitting and withdrawing -------------------------------------------------------------------------
 
-    async def submit(self, author: Person, serialized: Sequence[bytes]) -> dict[str, Any]:
-        """Stores all examples or none. Raises :class:`InvalidData`, and :class:`NoCapacity` beyond the person's rate limit."""
+    async def submit(self, author: Person, serialized: Sequence[bytes], edited: str = "") -> dict[str, Any]:
+        """Stores all examples or none. ``edited``: the id of the submission that they replace. Raises :class:`InvalidData`, and
+        :class:`NoCapacity` beyond the person's rate limit."""
         check_batch(len(serialized), sum(map(len, serialized)))
         examples = [self._with_signed_setting(RatedExample.from_bytes(data)) for data in serialized]
         state = await self.fresh()
@@ -115,13 +120,19 @@ class StoredSubmissions:
         new = {id: data for id, data in texts if id not in state.by_id}
         self.count(author, len(new))
         await self.write_texts(author, new)
-        trains = {id: bool(example.chosen) for (id, _), example in zip(texts, examples, strict=True)}
-        corrects = {id: example.corrects for (id, _), example in zip(texts, examples, strict=True)}
-        kinds = {id: kind_of(example) for (id, _), example in zip(texts, examples, strict=True)}
-        await self.log.commit(
-            lambda state: authored(state.submit(author.id, trains, self._effects.unix_s(), corrects, kinds), author)
-        )
-        return {"submissions": list(trains), "new": len(new), "approvals": state.approvals}
+        by_id = {id: example for (id, _), example in zip(texts, examples, strict=True)}
+        trains = {id: bool(example.chosen) for id, example in by_id.items()}
+        corrects = {id: example.corrects for id, example in by_id.items()}
+        kinds = {id: kind_of(example) for id, example in by_id.items()}
+
+        def decide(state: Submissions) -> Entry | None:
+            entry = state.submit(author.id, trains, self._effects.unix_s(), corrects, kinds)
+            return authored(private.with_repeats(state, entry, by_id, edited), author)
+
+        outcome = await self.log.act(decide)
+        reply = {"submissions": list(by_id), "new": len(new), "approvals": state.approvals}
+        taken_out = sum(id in state.private for id in by_id)
+        return outcome | reply | ({"private": taken_out} if taken_out else {})
 
     def _with_signed_setting(self, example: RatedExample) -> RatedExample:
         """Empties the name and the instructions of a setting unless a version of the charter has them, because an author could invent them."""
@@ -149,7 +160,13 @@ class StoredSubmissions:
         logged = {id: (text[0], bool(queued[id].chosen)) for id, text in texts.items()}
         corrects = {text[0]: queued[id].corrects for id, text in texts.items()}
         kinds = {text[0]: kind_of(queued[id]) for id, text in texts.items()}
-        await self.log.commit(lambda state: authored(state.deliver(author.id, logged, unix_s, corrects, kinds), author))
+        contents = {text[0]: queued[id] for id, text in texts.items()}
+
+        def decide(state: Submissions) -> Entry | None:
+            entry = state.deliver(author.id, logged, unix_s, corrects, kinds)
+            return authored(private.with_repeats(state, entry, contents), author)
+
+        await self.log.commit(decide)
 
     async def retract(self, person: str | None, queued: str) -> None:
         """Withdraws a submission by the id under which it is delivered, whether or not it has arrived; ``None`` = whoever its author is.
@@ -168,21 +185,27 @@ class StoredSubmissions:
                 await self.log.commit(lambda state, id=id: state.withdraw([id]))  # type: ignore[misc]
                 await self.delete_texts([id])
 
-    async def withdraw(self, person: str, ids: Sequence[str] | None) -> dict[str, Any]:
-        """Withdraws a person's submissions (``None`` = all), and waits until the store has deleted their texts."""
-        state = await self.fresh()
+    async def withdraw(self, person: str, ids: Sequence[str] | None, seen: int = 0) -> dict[str, Any]:
+        """Withdraws a person's submissions (``None`` = all), and waits until the store has deleted their texts.
+        ``seen``: the log position at which the person saw them; 0 = the present one."""
+        state, unix_s = await self.fresh(), self._effects.unix_s()
         if ids is None:  # With those whose texts an interrupted request has not deleted.
-            unix_s = self._effects.unix_s()
-            await self.log.commit(lambda state: state.empty(person, unix_s))
+            outcome = await self.log.act(partial(reviews.withdraw_all, person=person, unix_s=unix_s, seen=seen))
+            if "by" in outcome:
+                return outcome | {"withdrawn": 0}
             left = (state.by_id.get(id) for id in await self._stored() if id in state.withdrawn)
-            ids = [*state.by_author.get(person, ()), *(one.id for one in left if one and one.author == person)]
+            ids = [*state.by_author.get(person, ()), *(text.id for text in left if text and text.author == person)]
+            seen = 0
         state.own(person, ids)
+        outcome = outcome_of(None)
         for start in range(0, len(ids), BATCH_EXAMPLES):
             some = ids[start : start + BATCH_EXAMPLES]
-            await self.log.commit(lambda state, some=some: state.withdraw(some))  # type: ignore[misc]
+            outcome = await self.log.act(partial(reviews.withdraw, ids=some, seen=seen))
+            if "by" in outcome:
+                return outcome | {"withdrawn": start}
             await self.delete_texts(some)
         datasets = await self.datasets_holding(state.by_id[id] for id in ids if id.startswith(DOCUMENT))
-        return {"withdrawn": len(ids)} | ({"datasets": datasets} if datasets else {})
+        return outcome | {"withdrawn": len(ids)} | ({"datasets": datasets} if datasets else {})
 
     async def datasets_holding(self, submissions: Iterable[Submission]) -> list[str]:
         """Names the frozen datasets with text of these submissions, except deleted datasets."""
@@ -247,6 +270,7 @@ class StoredSubmissions:
 
     async def own(self, person: str, before: int, *, documents: bool = False) -> dict[str, Any]:
         own = [one for one in (await self._by_author(person)).values() if documents or not one.document]
+        seen = self.log.state.position
         older = [one for one in reversed(own) if not before or one.number < before]
         refused = [one for one in older[:PAGE] if one.status in (REJECTED, REMOVED)]
         histories = dict(zip((one.id for one in refused), await self.histories(refused), strict=True))
@@ -254,16 +278,45 @@ class StoredSubmissions:
             one | {"reasons": moderation.reasons(histories.get(one["id"], ()))}
             for one in await self.shown(older[:PAGE])
         ]
-        return {"submissions": shown, "more": len(older) > PAGE, "total": len(own)}
+        return {"submissions": shown, "more": len(older) > PAGE, "total": len(own), "seen": seen}
 
     async def shown(self, submissions: Sequence[Submission]) -> list[dict[str, Any]]:
         """Returns submissions for a list, with their status. A document is represented by its first passage."""
         by_id = {one.id: one for one in submissions}
 
         async def item(id: str) -> dict[str, Any]:
-            return _shown(by_id[id], await self.text(id), passages=1) | by_id[id].shown_status()
+            return _shown(by_id[id], await self.text(id), passages=1) | self._status(by_id[id])
 
         return await concurrently(self._effects, item, list(by_id))
+
+    def _status(self, submission: Submission) -> dict[str, Any]:
+        """Returns a submission's status for a page, with the log position that an action on it sends back as ``seen``."""
+        state = self.log.state
+        seen = state.position if submission.id in state.by_id else 0
+        return (
+            submission.shown_status() | {"seen": seen} | ({"private": True} if submission.id in state.private else {})
+        )
+
+    async def followed(self, person: str, ids: Sequence[str]) -> dict[str, Any]:
+        """Returns the present status of submissions that a person has submitted or reviewed, by the given ids. Others are left out.
+        Each has a ``title``, except for the reviewers of a private one."""
+        own, state = await self._by_author(person), self.log.state
+        found = {}
+        for given in ids[:FOLLOWED_MOST]:
+            id = state.queued.get(given) or given
+            submission = own.get(id) or state.by_id.get(id)
+            if submission is None or not (submission.author == person or person in submission.reviews):
+                continue
+            title = "" if id in state.private and submission.author != person else await self._title(submission)
+            found[given] = {"number": submission.number, "title": title} | self._status(submission)
+        return {"submissions": found}
+
+    async def _title(self, submission: Submission) -> str:
+        """Returns a document's name, or the beginning of an example's question; '' = the text is deleted."""
+        if submission.document:
+            return "" if submission.status == WITHDRAWN else str(submission.document["name"])
+        text = await self.text(submission.id)
+        return "" if text is None else str(RatedExample.from_bytes(text).prompt[-1]["content"][:_TITLE_CHARACTERS])
 
     async def histories(self, submissions: Sequence[Submission]) -> list[list[Entry]]:
         """Reads the log entries that have reviewed or moderated each submission, except damaged ones."""
@@ -284,16 +337,6 @@ class StoredSubmissions:
         shown_entries = await concurrently(self._effects, shown, list(entries))
         read = {numbers[key]: entry for key, entry in zip(entries, shown_entries, strict=True)}
         return [[read[number] for number in submission.entries if number in read] for submission in submissions]
-
-    async def review(self, person: str, message: m.ReviewSubmission) -> dict[str, Any]:
-        """Logs a review, and returns the next submission to review. Its author and the other reviews stay hidden."""
-        state, reason = await self.fresh(), moderation.checked_reason(message.reason)
-        if id := message.submission:
-            await self.log.commit(
-                lambda state: state.review(person, id, message.approve, reason, self._effects.unix_s())
-            )
-        waiting = (one for one in state.to_review(person, message.after) if message.documents or not one.document)
-        return await self.for_review(person, next(waiting, None))
 
     async def for_review(self, person: str, following: Submission | None) -> dict[str, Any]:
         state = self.log.state

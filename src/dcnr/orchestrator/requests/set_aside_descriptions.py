@@ -31,6 +31,7 @@ _SENTENCES = {
     ("directory", "link"): "the join link {link} admits {uses} people",
     ("directory", "revoke"): "the join link {link} is revoked{with_people}",
     ("submissions", "review"): "{person} {verdict} {submission}",
+    ("submissions", "private"): "{submission} is rejected for private information",
     ("submissions", "undo"): "{person} takes back the review of {submission}",
     ("submissions", "remove"): "a producer removes {submission}",
     ("submissions", "reopen"): "a producer reopens {submission}",

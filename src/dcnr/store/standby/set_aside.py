@@ -152,9 +152,14 @@ async def _submissions(own: Store, lacked: Sequence[str]) -> tuple[list[Entry], 
                     id = people.submission_of(text_key)
                     contents.append(_content(entry, original.get(id, id), text))
             erase([*entry.get("ids", ()), *entry.get("replaces", ())])
+            for id, marks in entry.get("private", {}).items():
+                review = (
+                    entry if entry["do"] == "review" else {name: entry[name] for name in ("log", "origin", "unix_s")}
+                )
+                decisions.append(review | {"do": "private", "id": original.get(id, id), "marks": marks})
             if entry["do"] == "delete":
                 erase([entry["id"]])
-            elif entry["do"] in ("review", "undo", "remove", "reopen", "details", "encoder"):
+            elif "private" not in entry and entry["do"] in ("review", "undo", "remove", "reopen", "details", "encoder"):
                 decisions.append(entry | {"id": original.get(entry["id"], entry["id"])})
     erase(tombstones)
     return contents, decisions

@@ -297,12 +297,6 @@ export default {
     en: "You cannot review what you have submitted yourself. Leave it to the others.",
     de: "Eigene Beiträge kannst du nicht prüfen. Überlass das den anderen.",
   },
-  "failure.review_final": {
-    en: "This review can no longer be undone. If it was a mistake, tell an organizer.",
-    de:
-      "Diese Prüfung lässt sich nicht mehr rückgängig machen. Wenn sie ein Versehen war, sag dem Orga-Team " +
-      "Bescheid.",
-  },
   "failure.vote_closed": {
     en: "This vote has ended. Reload the page to see its result.",
     de: "Diese Abstimmung ist beendet. Lade die Seite neu, um das Ergebnis zu sehen.",

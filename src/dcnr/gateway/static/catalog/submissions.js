@@ -81,6 +81,55 @@ export default {
     de: "Jemand hat dieses Dokument gerade ersetzt. Lade die Seite neu und sieh dir zuerst diese Fassung an.",
   },
 
+  "failure.overtaken_own_review": {
+    en: "You have reviewed this already, and with the other verdict. Nothing was changed.",
+    de: "Das hast du schon geprüft, und zwar mit dem anderen Ergebnis. Es wurde nichts geändert.",
+  },
+  "failure.overtaken_own_submissions": {
+    en: "Your submissions have changed meanwhile, so nothing was withdrawn. Look at the list again.",
+    de: "Deine Beiträge haben sich inzwischen geändert, deshalb wurde nichts zurückgezogen. Sieh dir die Liste neu an.",
+  },
+  "failure.overtaken_submission_approved": {
+    en: "This has been approved meanwhile, and stays approved. If it should go, an organizer can remove it.",
+    de: "Das wurde inzwischen angenommen und bleibt es. Wenn es weg soll, kann das Orga-Team es entfernen.",
+  },
+  "failure.overtaken_submission_outdated": {
+    en: "This correction has lost its passage meanwhile, and is not in use. Nothing was changed.",
+    de: "Dieser Korrektur fehlt inzwischen ihre Textstelle, sie wird nicht verwendet. Es wurde nichts geändert.",
+  },
+  "failure.overtaken_submission_pending": {
+    en: "This has been sent to review meanwhile. Nothing was changed.",
+    de: "Das wurde inzwischen zur Prüfung gegeben. Es wurde nichts geändert.",
+  },
+  "failure.overtaken_submission_private": {
+    en: "This has been rejected for private information, and stays out until an organizer reopens it.",
+    de: "Das wurde wegen privater Angaben abgelehnt und bleibt gesperrt, bis das Orga-Team es neu prüfen lässt.",
+  },
+  "failure.overtaken_submission_rejected": {
+    en: "This has been rejected meanwhile, and stays rejected.",
+    de: "Das wurde inzwischen abgelehnt und bleibt es.",
+  },
+  "failure.overtaken_submission_removed": {
+    en: "An organizer has removed this meanwhile. Nothing was changed.",
+    de: "Das Orga-Team hat das inzwischen entfernt. Es wurde nichts geändert.",
+  },
+  "failure.overtaken_submission_replaced": {
+    en: "Another version has replaced this one meanwhile. Nothing was changed.",
+    de: "Eine andere Fassung hat diese inzwischen ersetzt. Es wurde nichts geändert.",
+  },
+  "failure.overtaken_submission_revised": {
+    en: "This has changed while you were reading, so your decision was not counted. Please look again.",
+    de: "Das hat sich inzwischen geändert, deshalb zählt deine Entscheidung nicht. Bitte sieh noch einmal nach.",
+  },
+  "failure.overtaken_submission_versions": {
+    en: "The versions of this document have changed meanwhile. Nothing was changed, so look at it again.",
+    de: "Bei den Fassungen dieses Dokuments hat sich etwas getan. Es wurde nichts geändert, sieh es dir neu an.",
+  },
+  "failure.overtaken_submission_withdrawn": {
+    en: "This has been withdrawn or deleted meanwhile, and its text is gone.",
+    de: "Das wurde inzwischen zurückgezogen oder gelöscht, der Text ist weg.",
+  },
+
   "reason.title": { en: "{action}: why?", de: "{action}: warum?" },
   "reason.audience": {
     en: "The author sees the reason, but not your name. It stays in the log, so quote nothing private.",
@@ -92,6 +141,10 @@ export default {
   "reason.unclear": { en: "Unclear", de: "Unklar" },
   "reason.off_topic": { en: "Off topic", de: "Nicht zum Thema" },
   "reason.private": { en: "Private information", de: "Private Angaben" },
+  "reason.private_help": {
+    en: "“Private information” takes it out whatever others decide, and only an organizer can undo that.",
+    de: "„Private Angaben“ sperrt den Beitrag, egal wie andere entscheiden. Das kann nur das Orga-Team aufheben.",
+  },
   "reason.duplicate": { en: "Duplicate", de: "Doppelt" },
   "reason.label": { en: "Reason:", de: "Grund:" },
   "reason.own": { en: "Or in your own words", de: "Oder in deinen Worten" },
@@ -104,6 +157,16 @@ export default {
   "submission.pending": { en: "Waits for review", de: "Wartet auf Prüfung" },
   "submission.approved": { en: "Approved", de: "Angenommen" },
   "submission.rejected": { en: "Rejected", de: "Abgelehnt" },
+  "submission.private": { en: "Rejected as private", de: "Als privat abgelehnt" },
+  "submission.private_help": {
+    en: "It is in no answer and no training until an organizer reopens it. That also holds for an edited version.",
+    de: "Der Beitrag wird nirgends verwendet, bis das Orga-Team ihn neu prüfen lässt. Das gilt auch nach Änderungen.",
+  },
+  "submission.numbered": { en: "Number {number}", de: "Nummer {number}" },
+  "submission.version": {
+    en: "{name} from {author}, {time} ({status})",
+    de: "{name} von {author}, {time} ({status})",
+  },
   "submission.removed": { en: "Removed", de: "Entfernt" },
   "submission.withdrawn": { en: "Text deleted", de: "Text gelöscht" },
   "submission.unanswered": { en: "Unanswered", de: "Unbeantwortet" },
@@ -210,6 +273,16 @@ export default {
     en: "Nothing has changed yet: edit the question or the answer first.",
     de: "Noch ist nichts geändert. Bearbeite zuerst die Frage oder die Antwort.",
   },
+  "examples.still_private": {
+    en: "It is saved, but repeats one that was rejected as private. It stays out until an organizer reopens it.",
+    de:
+      "Es ist gespeichert, wiederholt aber einen als privat abgelehnten Beitrag. Es bleibt gesperrt, bis das " +
+      "Orga-Team es neu prüfen lässt.",
+  },
+  "examples.both_stay": {
+    en: "The new version is submitted. The earlier one was decided meanwhile, so it stays too: see the list below.",
+    de: "Die neue Fassung ist eingereicht. Über die alte wurde inzwischen entschieden, sie bleibt auch: siehe unten.",
+  },
   "examples.editing": { en: "Edit your example", de: "Dein Beispiel bearbeiten" },
   "examples.teach": { en: "Teach the model", de: "Bring dem Modell etwas bei" },
   "examples.preview": { en: "Preview", de: "Vorschau" },
@@ -231,6 +304,10 @@ export default {
   "withdraw.everything": {
     en: "Withdraw all {count} of your examples and documents?",
     de: "Alle deine {count} Beispiele und Dokumente zurückziehen?",
+  },
+  "withdraw.older": {
+    en: { one: "and {count} older one", other: "and {count} older ones" },
+    de: { one: "und {count} älterer Beitrag", other: "und {count} ältere Beiträge" },
   },
   "withdraw.effect": {
     en:
@@ -288,6 +365,11 @@ export default {
   "review.approved_example": { en: "Approved an example", de: "Beispiel angenommen" },
   "review.rejected_document": { en: "Rejected a document", de: "Dokument abgelehnt" },
   "review.rejected_example": { en: "Rejected an example", de: "Beispiel abgelehnt" },
+  "review.now": { en: "Now: {status}", de: "Jetzt: {status}" },
+  "review.redundant": {
+    en: "Others had decided the same already, so your review was not needed.",
+    de: "Andere hatten schon ebenso entschieden, deine Prüfung war also nicht mehr nötig.",
+  },
   "review.undo": { en: "Undo", de: "Rückgängig" },
   "review.approve": { en: "Approve", de: "Annehmen" },
   "review.reject": { en: "Reject", de: "Ablehnen" },

@@ -42,10 +42,6 @@ export default {
     en: "A document has changed. Is the good answer still right?",
     de: "Ein Dokument hat sich geändert. Stimmt die gute Antwort noch?",
   },
-  "versions.stale": {
-    en: "The document changed while you were reading, so your review was not counted. Please look again.",
-    de: "Das Dokument hat sich inzwischen geändert, deshalb zählt deine Prüfung nicht. Bitte sieh noch einmal nach.",
-  },
   "versions.corrections": {
     en: { one: "{count} correction is paused:", other: "{count} corrections are paused:" },
     de: { one: "{count} Korrektur ist ausgesetzt:", other: "{count} Korrekturen sind ausgesetzt:" },
@@ -110,6 +106,17 @@ export default {
   "moderation.any_status": { en: "Any status", de: "Jeder Status" },
   "moderation.none": { en: "Nothing was found.", de: "Es wurde nichts gefunden." },
   "moderation.reopen": { en: "Reopen", de: "Neu prüfen lassen" },
+  "moderation.reopen_document": {
+    en: "It leaves all answers until it is approved again. Its previous version, if it has one, is used meanwhile.",
+    de: "Es fehlt in allen Antworten, bis es wieder angenommen ist. So lange gilt die vorige Fassung, falls vorhanden.",
+  },
+  "moderation.reopen_private": {
+    en: "It was rejected for private information. Reviewers see it again, and can approve it.",
+    de: "Der Beitrag wurde wegen privater Angaben abgelehnt. Wer prüft, sieht ihn dann wieder und kann ihn annehmen.",
+  },
+  "moderation.reopen_done": { en: "Reopened: {title}", de: "Neu zur Prüfung gegeben: {title}" },
+  "moderation.remove_done": { en: "Removed: {title}", de: "Entfernt: {title}" },
+  "moderation.delete_done": { en: "Text deleted: {title}", de: "Text gelöscht: {title}" },
   "moderation.remove_help": {
     en: "It is left out of new datasets, and can be reopened.",
     de: "Der Beitrag fehlt dann in neuen Datensätzen. Du kannst ihn später neu prüfen lassen.",

@@ -1,5 +1,7 @@
 // A person's own submissions: writing, uploading and withdrawing them, and the consent to be named.
 
+import { useWrite } from "../actions.js";
+import { Confirm } from "../dialogs.js";
 import { useDraft } from "../drafts.js";
 import { Details, Failure } from "../failures.js";
 import { ask, key, send, useAction } from "../live.js";
@@ -7,7 +9,16 @@ import { Card, Empty } from "../parts.js";
 import { Sharing, thanks } from "../sharing.js";
 import { Passages } from "../sources.js";
 import { Waits } from "../standbys.js";
-import { Corrections, checkSize, keptBy, Submission, usePages } from "../submissions.js";
+import {
+  Corrections,
+  checkSize,
+  keptBy,
+  Notice,
+  Submission,
+  titleOf,
+  usePages,
+  versionsGoing,
+} from "../submissions.js";
 import { t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { bytes, number } from "../words.js";
@@ -63,16 +74,21 @@ function Writing({ me, editing, onDone }) {
     target.value = "";
     setOffer(await preview(me, file));
   });
-  const [close, closing] = useAction(async (reply) => {
-    setOffer(null);
-    if (!reply) return;
-    setSaid(thanks(reply));
+  const [close, closing] = useWrite(async (write, reply) => {
+    setSaid(reply.private ? t("examples.still_private") : thanks(reply));
     // The earlier version is only deleted once the new one is stored. If that fails, the form stays for another try.
     if (offer.typed && editing && reply.submissions[0] !== editing.id)
-      await send("api/v1/submissions/withdraw", { submission: editing.id });
+      await write("api/v1/submissions/withdraw", { submission: editing.id, seen: editing.seen }).catch((error) => {
+        if (!error.reply) throw error;
+        setSaid(t("examples.both_stay"));
+      });
     if (offer.typed) setDraft();
     onDone();
   });
+  function onClose(reply) {
+    setOffer(null);
+    if (reply) close(reply);
+  }
   function cancel() {
     if (draft !== before && !confirm(t("common.discard"))) return;
     setDraft();
@@ -102,7 +118,7 @@ function Writing({ me, editing, onDone }) {
       ${
         offer &&
         html`
-          <${Sharing} me=${me} examples=${offer.examples} onClose=${close}>
+          <${Sharing} me=${me} examples=${offer.examples} replaces=${offer.typed ? editing?.id : undefined} onClose=${onClose}>
             <${Notes} notes=${offer.notes} />
           <//>`
       }
@@ -115,43 +131,69 @@ const withdrawn = ({ waiting, lacking, datasets }) =>
   keptBy({ datasets }) +
   (lacking.length ? ` ${t("withdraw.standbys", { standbys: lacking.join(", ") })}` : "");
 
+// Asks before the withdrawal of a `submission`, or without one of all in the `list`.
+function Withdrawal({ submission, list, onConfirm, onClose }) {
+  const ofOne = submission?.document ? t("withdraw.document") : t("withdraw.example");
+  const unlisted = list.total - list.submissions.length;
+  const goes = submission
+    ? [titleOf(submission), ...versionsGoing(submission.withdrawn_along)]
+    : [...list.submissions.map(titleOf), ...(unlisted > 0 ? [t("withdraw.older", { count: unlisted })] : [])];
+  const request = submission ? { submission: submission.id, seen: submission.seen } : { all: true, seen: list.seen };
+  return html`
+    <${Confirm}
+      title=${submission ? ofOne : t("withdraw.everything", { count: list.total })}
+      action=${submission ? t("withdraw.one") : t("withdraw.all")}
+      goes=${goes}
+      onConfirm=${(write) => onConfirm(write, request)}
+      onClose=${onClose}
+    >
+      <p>${t("withdraw.effect")}</p>
+    <//>`;
+}
+
 function Own({ me, changes, onEdit }) {
-  const [list, end, keep] = usePages((last) => send(`api/v1/submissions?before=${last?.number ?? 0}`), [changes]);
+  const [list, end, reload] = usePages((last) => send(`api/v1/submissions?before=${last?.number ?? 0}`), [changes]);
+  const [asked, setAsked] = useState(null);
   const [reply, setReply] = useState(null);
-  const [withdraw, { busy, error }] = useAction(async (one) => {
-    const ofOne = one?.document ? t("withdraw.document") : t("withdraw.example");
-    const question = one ? ofOne : t("withdraw.everything", { count: list.total });
-    if (!confirm(`${question} ${t("withdraw.effect")}`)) return;
-    setReply(await send("api/v1/submissions/withdraw", one ? { submission: one.id } : { all: true }));
-    await keep(one ? list.submissions.filter(({ id }) => id !== one.id) : []);
-  });
-  useEffect(() => void (!me.waits_for && list?.submissions.some((one) => one.status === "waiting") && keep([])), [me]);
+  async function withdraw(write, request) {
+    setReply(null);
+    setReply(await write("api/v1/submissions/withdraw", request).finally(reload));
+  }
+  useEffect(
+    () => void (!me.waits_for && list?.submissions.some(({ status }) => status === "waiting") && reload()),
+    [me],
+  );
   const all =
-    list?.total > 1 &&
-    html`<button class="quiet" disabled=${busy} onClick=${() => withdraw()}>${t("withdraw.all")}</button>`;
-  const actions = (one) => html`
+    list?.total > 1 && html`<button class="quiet" onClick=${() => setAsked({ list })}>${t("withdraw.all")}</button>`;
+  const actions = (submission) => html`
     ${
-      one.example &&
-      one.status !== "approved" &&
-      !one.unanswered &&
-      html`<button class="quiet" onClick=${() => onEdit({ ...one })}>${t("examples.edit")}</button>`
+      submission.example &&
+      submission.status !== "approved" &&
+      !submission.unanswered &&
+      html`<button class="quiet" onClick=${() => onEdit({ ...submission })}>${t("examples.edit")}</button>`
     }
-    <button class="quiet" disabled=${busy} onClick=${() => withdraw(one)}>${t("withdraw.one")}</button>`;
-  const title = list?.submissions.some((one) => one.document) ? t("examples.own_with_documents") : t("examples.own");
+    <button class="quiet" onClick=${() => setAsked({ submission, list })}>${t("withdraw.one")}</button>`;
+  const title = list?.submissions.some(({ document }) => document)
+    ? t("examples.own_with_documents")
+    : t("examples.own");
   return html`
     <${Card} title="${title}${list?.total ? ` (${number(list.total)})` : ""}" aside=${all}>
-      <${Failure} error=${error} /><p role="status">${reply && withdrawn(reply)}</p><${Corrections} reply=${reply} />
+      <${Notice} about=${reply}><p role="status">${reply && withdrawn(reply)}</p><${Corrections} reply=${reply} /><//>
       ${list?.total === 0 && html`<${Empty}>${t("examples.none")}<//>`}
-      ${list?.submissions.map((one) => html`<${Submission} key=${one.id} one=${one} actions=${actions(one)} />`)}${end}
+      ${list?.submissions.map(
+        (submission) => html`<${Submission} key=${submission.id} one=${submission} actions=${actions(submission)} />`,
+      )}
+      ${end}
+      ${asked && html`<${Withdrawal} ...${asked} onConfirm=${withdraw} onClose=${() => setAsked(null)} />`}
     <//>`;
 }
 
 function Profile({ me }) {
   const [named, setNamed] = useState(me.named);
-  const [agree, { error }] = useAction(async ({ target: { checked } }) => {
+  const [agree, { error }] = useWrite(async (write, { target: { checked } }) => {
     setNamed(checked);
     try {
-      me.named = (await send("api/v1/me/consent", { named: checked })).named;
+      me.named = (await write("api/v1/me/consent", { named: checked })).named;
     } finally {
       setNamed(me.named);
     }

@@ -1,18 +1,31 @@
 // All submissions, for producers and organizers: search, removal, reopening, and the log of who did what.
 
+import { useWrite } from "../actions.js";
+import { Confirm } from "../dialogs.js";
 import { Failure } from "../failures.js";
-import { ask, useAction } from "../live.js";
+import { send } from "../live.js";
 import { Card, Empty } from "../parts.js";
-import { Corrections, keptBy, Reason, STATUS, Submission, usePages } from "../submissions.js";
+import {
+  Corrections,
+  keptBy,
+  Notice,
+  Reason,
+  STATUS,
+  Submission,
+  titleOf,
+  usePages,
+  versionsGoing,
+} from "../submissions.js";
 import { rich, t } from "../texts.js";
-import { html, useState } from "../vendor/htm-preact.js";
+import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { moment } from "../words.js";
 import { Unanswered } from "./unanswered.js";
 
-// The actions that need a reason: their label, and what they do.
-const REMOVALS = {
-  remove: [t("documents.remove"), t("moderation.remove_help")],
-  delete: [t("moderation.delete"), t("moderation.delete_help")],
+// The label of each action, and the text that says that it is done.
+const ACTIONS = {
+  reopen: [t("moderation.reopen"), "moderation.reopen_done"],
+  remove: [t("documents.remove"), "moderation.remove_done"],
+  delete: [t("moderation.delete"), "moderation.delete_done"],
 };
 const DONE = {
   add: "moderation.added",
@@ -27,12 +40,12 @@ const DONE = {
   rebind: "moderation.rebound",
 };
 
-// It is not repeated, so that a standby says at once why it cannot moderate.
-const post = async (path, body) => (await ask(`api/v1/${path}`, { body })).json();
+// Requests are not repeated, so that a standby says at once why it cannot moderate.
+const ONCE = { once: true };
 
 // Returns the next page that has a match, if any: one request only scans so many texts.
 async function search(filter, before = 0) {
-  const page = await post("moderation/search", { ...filter, before });
+  const page = await send("api/v1/moderation/search", { ...filter, before }, ONCE);
   return page.submissions.length || !page.before ? { ...page, more: page.before > 0 } : search(filter, page.before);
 }
 
@@ -75,57 +88,94 @@ function Filters({ onFilter }) {
     </form>`;
 }
 
-// The list is loaded anew when `changes` is another value.
-export function Moderation({ me, changes }) {
-  const [filter, setFilter] = useState({});
-  const [list, end, keep] = usePages((last) => search(filter, last?.number), [filter, changes]);
-  const [removal, setRemoval] = useState(null);
-  async function moderate(one, action, reason) {
-    const reply = await post("moderation", { submission: one.id, action, reason });
-    keep(
-      list.submissions.map((each) => (each.id === one.id ? { ...reply.submission, reply } : each)),
-      false,
-    );
-  }
-  const [reopen, { error }] = useAction((one) => moderate(one, "reopen"));
-  function actions(one) {
-    const offered = (action) =>
-      html`<button class="quiet" onClick=${() => setRemoval({ one, action })}>${REMOVALS[action][0]}</button>`;
-    const isStanding = ["pending", "approved"].includes(one.status) || one.detail === "outdated";
-    // Reopening a member's version of a document brings the previous one back.
-    const isReviewedDocument = isInUse(one) && one.history.some(({ action }) => action === "approve");
-    const mayReopen = isReviewedDocument || (["rejected", "removed"].includes(one.status) && !one.detail);
+function actionsOn(submission) {
+  const { status, detail, document, history } = submission;
+  const isStanding = ["pending", "approved"].includes(status) || detail === "outdated";
+  const isReviewedDocument = isInUse(submission) && history.some(({ action }) => action === "approve");
+  const mayReopen = isReviewedDocument || (["rejected", "removed"].includes(status) && !detail);
+  return [mayReopen && "reopen", isStanding && !document && "remove", status !== "withdrawn" && "delete"].filter(
+    Boolean,
+  );
+}
+
+// The dialog before an `action`, which names what that takes out of use or deletes.
+function Question({ me, submission, action, onAnswer, onClose }) {
+  const [label] = ACTIONS[action];
+  const title = titleOf(submission);
+  if (action === "reopen")
     return html`
-      ${mayReopen && html`<button class="quiet" onClick=${() => reopen(one)}>${t("moderation.reopen")}</button>`}
-      ${isStanding && !one.document && offered("remove")}
-      ${one.status !== "withdrawn" && offered("delete")}`;
+      <${Confirm} title="${label}?" action=${label} goes=${[title]} onConfirm=${onAnswer} onClose=${onClose}>
+        <p>${submission.private ? t("moderation.reopen_private") : t("moderation.reopen_document")}</p>
+      <//>`;
+  const deletion = isInUse(submission) ? t("library.remove_help") : t("moderation.delete_help");
+  return html`
+    <${Reason}
+      me=${me}
+      submission=${submission}
+      action=${label}
+      goes=${action === "delete" ? [title, ...versionsGoing(submission.removed_along)] : undefined}
+      onReason=${(write, { reason }) => onAnswer(write, reason)}
+      onClose=${onClose}
+    >
+      ${action === "delete" ? deletion : t("moderation.remove_help")}
+    <//>`;
+}
+
+// The list is loaded anew when `changes` is another value. `onChange` is called after each action.
+export function Moderation({ me, changes, onChange }) {
+  const [filter, setFilter] = useState({});
+  // A search for a text reads too many texts to be repeated regularly.
+  const [list, end, reload] = usePages((last) => search(filter, last?.number), [filter], { polled: !filter.text });
+  const [asked, setAsked] = useState(null);
+  const [done, setDone] = useState(null);
+  const [actionCount, setActionCount] = useState(0);
+  useEffect(() => void (list && reload()), [changes]);
+  function changed() {
+    setActionCount((count) => count + 1);
+    onChange?.();
+    return reload();
+  }
+  async function moderate(write, { submission, action }, reason) {
+    setDone(null);
+    const request = { submission: submission.id, seen: submission.seen, action, reason };
+    const reply = await write("api/v1/moderation", request, ONCE).finally(changed);
+    setDone({ reply, text: t(ACTIONS[action][1], { title: titleOf(submission) }) });
+  }
+  const [act, { error }] = useWrite(moderate);
+  function button(submission, action) {
+    const isHarmless = action === "reopen" && !isInUse(submission) && !submission.private;
+    const start = () => (isHarmless ? act : setAsked)({ submission, action });
+    return html`<button key=${action} class="quiet" onClick=${start}>${ACTIONS[action][0]}</button>`;
   }
   return html`
-    <${Unanswered} />
+    <${Unanswered} changes=${actionCount} onChange=${changed} />
     <${Card} title=${t("moderation.title")}>
       <${Filters} onFilter=${setFilter} />
-      <${Failure} error=${error} />
+      <${Notice} about=${error ?? done}>
+        <${Failure} error=${error} />
+        <p role="status">${done && done.text + keptBy(done.reply)}</p><${Corrections} reply=${done?.reply} />
+      <//>
       ${list?.submissions.length === 0 && html`<${Empty}>${t("moderation.none")}<//>`}
       ${list?.submissions.map(
-        (one) => html`
-          <${Submission} key=${one.id} one=${one} actions=${actions(one)}>
-            <${History} one=${one} /><p role="status">${one.reply && keptBy(one.reply)}</p>
-            <${Corrections} reply=${one.reply} />
+        (submission) => html`
+          <${Submission}
+            key=${submission.id}
+            one=${submission}
+            actions=${actionsOn(submission).map((action) => button(submission, action))}
+          >
+            <${History} one=${submission} />
           <//>`,
       )}
       ${end}
       ${
-        removal &&
+        asked &&
         html`
-          <${Reason}
+          <${Question}
             me=${me}
-            id=${removal.one.id}
-            action=${REMOVALS[removal.action][0]}
-            onReason=${(reason) => moderate(removal.one, removal.action, reason)}
-            onClose=${() => setRemoval(null)}
-          >
-            ${isInUse(removal.one) ? t("library.remove_help") : REMOVALS[removal.action][1]}
-          <//>`
+            ...${asked}
+            onAnswer=${(write, reason) => moderate(write, asked, reason)}
+            onClose=${() => setAsked(null)}
+          />`
       }
     <//>`;
 }

@@ -1,20 +1,22 @@
 // Review of other people's submissions, one at a time and with the keyboard, and the answers that were rated bad.
 
+import { useWrite } from "../actions.js";
 import { DocumentChanges, PassageChanges } from "../comparison.js";
 import { useDraft } from "../drafts.js";
 import { Failure } from "../failures.js";
-import { send, useAction } from "../live.js";
+import { send, useAction, usePolling } from "../live.js";
 import { reportWaiting } from "../navigation.js";
 import { Card, Empty } from "../parts.js";
 import { Correction, thanks } from "../sharing.js";
 import { Passages } from "../sources.js";
 import { Waits } from "../standbys.js";
-import { Content, Corrections, Reason, Submission, usePages } from "../submissions.js";
+import { Content, Corrections, Reason, Submission, statusOf, titleOf, usePages } from "../submissions.js";
 import { t } from "../texts.js";
-import { html, useEffect, useLayoutEffect, useState } from "../vendor/htm-preact.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/htm-preact.js";
 import { moment, number } from "../words.js";
 
 const UNDOABLE = 5;
+const UNDOABLE_STATUSES = ["pending", "approved", "rejected"];
 
 export const Review = ({ me }) =>
   me.waits_for
@@ -78,59 +80,90 @@ function verdictOf(approve, isDocument) {
   return isDocument ? t("review.rejected_document") : t("review.rejected_example");
 }
 
-const Recent = ({ recent, busy, onUndo }) => html`
-  <${Card} title=${t("review.recent")}>
-    ${recent.map(
-      ({ id, approve, reason, isDocument, unixS }) => html`
-        <p key=${id} class="row spread">
-          <span>
-            ${verdictOf(approve, isDocument)}
-            ${reason && `: ${reason}`} <time class="muted note">${moment(unixS)}</time>
-          </span>
-          <button class="quiet" aria-disabled=${String(busy)} onClick=${() => onUndo(id)}>${t("review.undo")}</button>
-        </p>`,
-    )}
-  <//>`;
+// The person's last reviews. The browser keeps no text of these submissions, because their authors may withdraw it.
+function Recent({ recent, busy, onUndo }) {
+  const [present, setPresent] = useState({});
+  const newest = useRef(0);
+  async function load() {
+    const request = ++newest.current;
+    const reply = await send(`api/v1/submissions/status?ids=${recent.map(({ id }) => id)}`).catch(() => null);
+    if (reply && request === newest.current) setPresent(reply.submissions);
+  }
+  usePolling(() => busy || load(), [JSON.stringify(recent), busy]);
+  const row = ({ id, approve, reason, isDocument, unixS }, submission) => html`
+    <div key=${id} class="row spread recent">
+      <div class="said">
+        <p dir="auto">${submission.title || t("submission.numbered", submission)}</p>
+        <span class="muted note">
+          ${verdictOf(approve, isDocument)}${reason && `: ${reason}`}${" "}
+          <time>${moment(unixS)}</time> · ${t("review.now", { status: statusOf(submission)[1] })}
+        </span>
+      </div>
+      ${
+        UNDOABLE_STATUSES.includes(submission.status) &&
+        !submission.private &&
+        html`<button class="quiet" aria-disabled=${String(busy)} onClick=${() => onUndo(id)}>${t("review.undo")}</button>`
+      }
+    </div>`;
+  // The server leaves out a review that no longer counts, as after a reopening.
+  const rows = recent.filter(({ id }) => present[id]).map((review) => row(review, present[review.id]));
+  return rows.length > 0 && html`<${Card} title=${t("review.recent")}>${rows}<//>`;
+}
+
+// Says what has happened to the last review, unless it has simply counted.
+function Outcome({ review: { title, error, isRedundant } = {} }) {
+  if (!error && !isRedundant) return null;
+  return html`
+    <div class="audience outcome">
+      <q dir="auto">${title}</q>
+      ${error ? html`<${Failure} error=${error} />` : html`<p role="status">${t("review.redundant")}</p>`}
+    </div>`;
+}
 
 function Queue({ me }) {
   const [queue, setQueue] = useState(null);
   const [rejecting, setRejecting] = useState(false);
-  // The browser keeps no text of these submissions, because their authors may withdraw it.
+  const [lastReview, setLastReview] = useState();
   const [recent, setRecent] = useDraft(me, "reviews", []);
   const shown = queue?.next;
-  const show = (next) => {
+  const following = { after: shown?.number ?? 0, documents: true };
+  function show(reply, review) {
     setRejecting(false);
-    setQueue(next);
-    reportWaiting(next.waiting);
+    setLastReview(review);
+    setQueue(reply);
+    reportWaiting(reply.waiting);
     scrollTo(0, 0);
-  };
-  async function judge(verdict) {
-    const reply = await send("api/v1/review", {
-      ...(verdict && { submission: shown.id, seen_at: shown.seen_at, ...verdict }),
-      after: shown?.number ?? 0,
-      documents: true,
-    });
-    show(reply);
-    if (verdict && !reply.stale)
-      setRecent(
-        [
-          { id: shown.id, ...verdict, isDocument: Boolean(shown.document), unixS: Date.now() / 1000 },
-          ...recent.filter(({ id }) => id !== shown.id),
-        ].slice(0, UNDOABLE),
-      );
   }
-  async function undo(submission) {
-    show(await send("api/v1/review/undo", { submission }));
+  async function judge(write, verdict) {
+    const title = titleOf(shown);
+    try {
+      const reply = await write("api/v1/review", { submission: shown.id, seen: shown.seen, ...verdict, ...following });
+      const hasCounted = reply.outcome === "done" || reply.reviewed;
+      show(reply, { title, isRedundant: !hasCounted });
+      if (!hasCounted) return;
+      const review = { id: shown.id, ...verdict, isDocument: Boolean(shown.document), unixS: Date.now() / 1000 };
+      setRecent([review, ...recent.filter(({ id }) => id !== shown.id)].slice(0, UNDOABLE));
+    } catch (error) {
+      if (!error.reply) throw error;
+      show(error.reply, { title, error });
+    }
+  }
+  async function undo(write, submission) {
+    const reply = await write("api/v1/review/undo", { submission });
+    // Without a review of its own to return to, the queue stays where it is.
+    show(reply.next ? reply : { ...reply, next: shown });
     setRecent(recent.filter(({ id }) => id !== submission));
   }
-  const [act, { busy, error }] = useAction((work, ...given) => work(...given));
+  const skip = async (write) => show(await write("api/v1/review", following));
+  const [act, { busy, error }] = useWrite((write, work, ...given) => work(write, ...given));
+  const [open, opening] = useAction(() => skip(send));
   // Label and action by key.
   const verdicts = {
     a: [t("review.approve"), () => act(judge, { approve: true })],
     r: [t("review.reject"), () => busy || setRejecting(true)],
-    s: [t("review.skip"), () => act(judge)],
+    s: [t("review.skip"), () => act(skip)],
   };
-  useEffect(() => void act(judge), []);
+  useEffect(() => void open(), []);
   useShortcuts(shown ? verdicts : {});
   const needed = queue?.approvals ?? me.approvals;
   return html`
@@ -139,7 +172,7 @@ function Queue({ me }) {
       aside=${queue && html`<span class="muted" role="status">${t("review.waiting", { count: queue.waiting })}</span>`}
     >
       <${Corrections} reply=${queue} />
-      ${queue?.stale && html`<p class="audience" role="status">${t("versions.stale")}</p>`}
+      <${Outcome} review=${lastReview} />
       ${
         shown
           ? html`
@@ -151,38 +184,40 @@ function Queue({ me }) {
             ${shown.changes && shown.example ? html`<${Rebound} shown=${shown} />` : html`<${Content} one=${shown} />`}
             <${Verdicts} verdicts=${verdicts} busy=${busy} />`
           : html`
-            <${Empty}>${!error && whyEmpty(queue, needed)}<//>
+            <${Empty}>${!error && !opening.error && whyEmpty(queue, needed)}<//>
             ${
               queue &&
               (needed > 0 || queue.waiting > 0) &&
-              html`<button class="quiet start" onClick=${() => act(judge)}>${t("review.again")}</button>`
+              html`<button class="quiet start" onClick=${() => act(skip)}>${t("review.again")}</button>`
             }`
       }
-      <${Failure} error=${error} />
+      <${Failure} error=${error || opening.error} />
       ${
         rejecting &&
         shown &&
         html`
           <${Reason}
             me=${me}
-            id=${shown.id}
+            submission=${shown}
             action=${t("review.reject")}
-            onReason=${(reason) => judge({ approve: false, reason })}
+            onReason=${(write, verdict) => judge(write, { approve: false, ...verdict })}
             onClose=${() => setRejecting(false)}
-          />`
+          >
+            ${t("reason.private_help")}
+          <//>`
       }
     <//>
     ${recent.length > 0 && html`<${Recent} recent=${recent} busy=${busy} onUndo=${(id) => act(undo, id)} />`}`;
 }
 
 function ToCorrect({ me }) {
-  const [list, end, keep] = usePages((last) => send(`api/v1/corrections?before=${last?.number ?? 0}`), []);
+  const [list, end, reload] = usePages((last) => send(`api/v1/corrections?before=${last?.number ?? 0}`), []);
   const [editing, setEditing] = useState(null);
   const [said, setSaid] = useState("");
   function close(reply) {
     if (reply) {
       setSaid(thanks(reply));
-      keep(list.submissions.filter((one) => one !== editing));
+      reload();
     }
     setEditing(null);
   }

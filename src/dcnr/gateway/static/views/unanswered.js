@@ -1,7 +1,9 @@
 // Questions that the documents do not answer: the button that submits one, and the moderators' list of them.
 
+import { useWrite } from "../actions.js";
+import { Confirm } from "../dialogs.js";
 import { Failure } from "../failures.js";
-import { ask, send, useAction } from "../live.js";
+import { send } from "../live.js";
 import { Card, Empty, useSome } from "../parts.js";
 import { t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
@@ -10,30 +12,52 @@ import { moment } from "../words.js";
 const QUESTIONS_AT_ONCE = 5;
 
 export function SubmitQuestion({ question }) {
+  const [asking, setAsking] = useState(false);
   const [submitted, setSubmitted] = useState(false);
-  const [submit, { busy, error }] = useAction(async () => {
-    if (!confirm(`${t("unanswered.confirm", { question })}\n\n${t("unanswered.audience")}`)) return;
-    await send("api/v1/unanswered", { question });
+  async function submit(write) {
+    await write("api/v1/unanswered", { question });
     setSubmitted(true);
-  });
+  }
   return html`
-    <button class="quiet" disabled=${busy || submitted} onClick=${submit}>
+    <button class="quiet" disabled=${submitted} onClick=${() => setAsking(true)}>
       ${submitted ? t("unanswered.submitted") : t("unanswered.submit")}
     </button>
-    <${Failure} error=${error} />`;
+    ${
+      asking &&
+      html`
+        <${Confirm}
+          title=${t("unanswered.submit")}
+          action=${t("share.submit")}
+          onConfirm=${submit}
+          onClose=${() => setAsking(false)}
+        >
+          <p>${t("unanswered.confirm", { question })}</p>
+          <p class="muted">${t("unanswered.audience")}</p>
+        <//>`
+    }`;
 }
 
-export function Unanswered() {
-  const [questions, setQuestions] = useState(null);
-  const [load, { error }] = useAction(async () => {
-    const reply = await ask("api/v1/unanswered/search", { body: {} });
-    setQuestions((await reply.json()).questions);
+// The list is loaded anew when `changes` is another value. `onChange`, which is called after a question is dismissed,
+// has to see to that.
+export function Unanswered({ changes, onChange }) {
+  const [{ data, error }, setAnswer] = useState({});
+  const questions = data?.questions;
+  useEffect(() => {
+    const loading = new AbortController();
+    send("api/v1/unanswered/search", {}, { once: true, signal: loading.signal }).then(
+      (data) => loading.signal.aborted || setAnswer({ data }),
+      (error) => loading.signal.aborted || setAnswer({ error }),
+    );
+    return () => loading.abort();
+  }, [changes]);
+  const [dismiss, dismissing] = useWrite(async (write, { submissions }) => {
+    try {
+      for (const submission of submissions)
+        await write("api/v1/moderation", { submission, seen: data.seen, action: "remove" });
+    } finally {
+      onChange();
+    }
   });
-  const [dismiss, dismissing] = useAction(async ({ submissions }) => {
-    for (const submission of submissions) await send("api/v1/moderation", { submission, action: "remove" });
-    await load();
-  });
-  useEffect(() => void load(), []);
   const [shown, more] = useSome(questions ?? [], QUESTIONS_AT_ONCE);
   return html`
     <${Card} title=${t("unanswered.title")}>
@@ -41,7 +65,7 @@ export function Unanswered() {
       ${questions?.length === 0 && html`<${Empty}>${t("unanswered.none")}<//>`}
       ${shown.map(
         (one) => html`
-          <div class="row spread">
+          <div key=${one.submissions[0]} class="row spread">
             <div class="said">
               <b>${t("unanswered.askers", { count: one.count })} · ${moment(one.unix_s)}</b>
               <p dir="auto">${one.question}</p>

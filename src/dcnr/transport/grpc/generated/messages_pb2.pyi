@@ -3472,35 +3472,41 @@ class SetConsent(_message.Message):
     def __init__(self, key: _Optional[str] = ..., named: _Optional[bool] = ...) -> None: ...
 
 class SubmitExamples(_message.Message):
-    __slots__ = ("key", "examples")
+    __slots__ = ("key", "examples", "edited")
     KEY_FIELD_NUMBER: _ClassVar[int]
     EXAMPLES_FIELD_NUMBER: _ClassVar[int]
+    EDITED_FIELD_NUMBER: _ClassVar[int]
     key: str
     examples: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, key: _Optional[str] = ..., examples: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    edited: str
+    def __init__(self, key: _Optional[str] = ..., examples: _Optional[_Iterable[bytes]] = ..., edited: _Optional[str] = ...) -> None: ...
 
 class WithdrawExamples(_message.Message):
-    __slots__ = ("key", "submissions", "everything")
+    __slots__ = ("key", "submissions", "everything", "seen")
     KEY_FIELD_NUMBER: _ClassVar[int]
     SUBMISSIONS_FIELD_NUMBER: _ClassVar[int]
     EVERYTHING_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     key: str
     submissions: _containers.RepeatedScalarFieldContainer[str]
     everything: bool
-    def __init__(self, key: _Optional[str] = ..., submissions: _Optional[_Iterable[str]] = ..., everything: _Optional[bool] = ...) -> None: ...
+    seen: int
+    def __init__(self, key: _Optional[str] = ..., submissions: _Optional[_Iterable[str]] = ..., everything: _Optional[bool] = ..., seen: _Optional[int] = ...) -> None: ...
 
 class ListSubmissions(_message.Message):
-    __slots__ = ("key", "before", "documents")
+    __slots__ = ("key", "before", "documents", "ids")
     KEY_FIELD_NUMBER: _ClassVar[int]
     BEFORE_FIELD_NUMBER: _ClassVar[int]
     DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
+    IDS_FIELD_NUMBER: _ClassVar[int]
     key: str
     before: int
     documents: bool
-    def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ..., documents: _Optional[bool] = ...) -> None: ...
+    ids: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ..., documents: _Optional[bool] = ..., ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReviewSubmission(_message.Message):
-    __slots__ = ("key", "submission", "approve", "after", "reason", "documents", "seen_at")
+    __slots__ = ("key", "submission", "approve", "after", "reason", "documents", "seen_at", "private")
     KEY_FIELD_NUMBER: _ClassVar[int]
     SUBMISSION_FIELD_NUMBER: _ClassVar[int]
     APPROVE_FIELD_NUMBER: _ClassVar[int]
@@ -3508,6 +3514,7 @@ class ReviewSubmission(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
     SEEN_AT_FIELD_NUMBER: _ClassVar[int]
+    PRIVATE_FIELD_NUMBER: _ClassVar[int]
     key: str
     submission: str
     approve: bool
@@ -3515,7 +3522,8 @@ class ReviewSubmission(_message.Message):
     reason: str
     documents: bool
     seen_at: int
-    def __init__(self, key: _Optional[str] = ..., submission: _Optional[str] = ..., approve: _Optional[bool] = ..., after: _Optional[int] = ..., reason: _Optional[str] = ..., documents: _Optional[bool] = ..., seen_at: _Optional[int] = ...) -> None: ...
+    private: bool
+    def __init__(self, key: _Optional[str] = ..., submission: _Optional[str] = ..., approve: _Optional[bool] = ..., after: _Optional[int] = ..., reason: _Optional[str] = ..., documents: _Optional[bool] = ..., seen_at: _Optional[int] = ..., private: _Optional[bool] = ...) -> None: ...
 
 class ListApproved(_message.Message):
     __slots__ = ("after", "position")
@@ -3914,18 +3922,20 @@ class SearchSubmissions(_message.Message):
     def __init__(self, status: _Optional[str] = ..., text: _Optional[str] = ..., before: _Optional[int] = ..., documents: _Optional[bool] = ..., submission: _Optional[str] = ..., summary: _Optional[bool] = ...) -> None: ...
 
 class ModerateSubmission(_message.Message):
-    __slots__ = ("submission", "action", "reason", "via", "by")
+    __slots__ = ("submission", "action", "reason", "via", "by", "seen")
     SUBMISSION_FIELD_NUMBER: _ClassVar[int]
     ACTION_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     VIA_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     submission: str
     action: str
     reason: str
     via: str
     by: str
-    def __init__(self, submission: _Optional[str] = ..., action: _Optional[str] = ..., reason: _Optional[str] = ..., via: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
+    seen: int
+    def __init__(self, submission: _Optional[str] = ..., action: _Optional[str] = ..., reason: _Optional[str] = ..., via: _Optional[str] = ..., by: _Optional[str] = ..., seen: _Optional[int] = ...) -> None: ...
 
 class StandbyState(_message.Message):
     __slots__ = ("peer", "addresses", "url", "behind_s", "age_s", "problem", "waiting", "silent_s", "confirmed", "domains", "copy_only", "version", "disk", "excluded")

@@ -130,7 +130,7 @@ function View({ me }) {
         <${Library} list=${list} reload=${reload} />
         <${Upload} me=${me} list=${list} organizing onUploaded=${reload} />`}
     <//>
-    <${Moderation} me=${me} changes=${data} />`;
+    <${Moderation} me=${me} changes=${data} onChange=${load} />`;
 }
 
 async function attention() {
