@@ -264,3 +264,10 @@ def test_short_columns_of_unequal_length_are_no_table():
     parts = [(60, 700 - 12 * n, "Boote und Riemen liegen neben den") for n in range(5)]
     parts += [(300, 700 - 12 * n, "alten Stegen am Ufer und bei den") for n in range(3)]
     assert " ".join(texts("".join(at(*part) for part in parts))) == " ".join(part[2] for part in parts)
+
+
+def test_digits_below_each_other_are_not_one_number():
+    """LibreOffice Calc may draw a column's numbers one after the other."""
+    names = "".join(at(65, 700 - 13 * row, name) for row, name in enumerate(["Voice", "Alto", "Bass", "Tenor"]))
+    numbers = "".join(at(200, 700 - 13 * row, number) for row, number in enumerate(["Count", "7", "9", "8"]))
+    assert texts(names + numbers) == ["Voice: Alto | Count: 7", "Voice: Bass | Count: 9", "Voice: Tenor | Count: 8"]

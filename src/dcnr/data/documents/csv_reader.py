@@ -34,8 +34,20 @@ def sheets_of(data: bytes) -> tuple[list[Sheet], set[str]]:
         quoted = False
         doubts.add("its quotation marks do not enclose whole cells, and were read as text")
     sheet = Sheet()
-    for number, row in enumerate(rows_of(lines, separator, quoted=quoted)):
-        for column, value in enumerate(row):
+    rows, start = rows_of(lines, separator, quoted=quoted), 0
+    for number, row in enumerate(rows):
+        line, start = lines[start], rows.line_num
+        for column, value in enumerate(_with_indents(row, line, separator)):
             if value:
                 sheet.add(number, column, Cell(value))
     return [sheet], doubts
+
+
+def _with_indents(row: list[str], line: str, separator: str) -> list[str]:
+    """Restores the indentation of a row's first two cells, which the parser skips. ``line`` is the row's first line."""
+    for column, typed in enumerate(line.split(separator, 2)[: min(2, len(row))]):
+        if typed.startswith("  ") and row[column]:
+            row[column] = typed.removesuffix(typed.lstrip(" ")) + row[column]
+        if '"' in typed:  # It may enclose separators.
+            break
+    return row

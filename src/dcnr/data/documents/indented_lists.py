@@ -26,7 +26,7 @@ _CODE = re.compile(r"^[^\w\"“„«€$£§]|[={}\\]|::|</|\w_\w")
 def indented_lists(blocks: Iterable[Block]) -> list[Block]:
     """Marks short lines as items where several of them are indented below others."""
     marked: list[Block] = []
-    for may_be_list, run in groupby(blocks, _may_be_items):
+    for (may_be_list, _), run in groupby(blocks, lambda block: (_may_be_items(block), block.quote)):
         paragraphs = list(run)
         marked += _with_items(paragraphs) if may_be_list else paragraphs
     return marked

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import html
 import re
-from itertools import pairwise
 
 from docutils.core import publish_parts
 from docutils.utils import Reporter, SystemMessage
@@ -83,11 +82,11 @@ def read_markdown(data: bytes) -> Extracted:
 
 def _indent_rows(tokens: list[Token], lines: list[str]) -> None:
     """Keeps the spaces before the first cell of a table's row, which Markdown drops, unless they align the column."""
-    for row, cell in pairwise(tokens):
+    for row, cell, content in zip(tokens, tokens[1:], tokens[2:], strict=False):
         if row.type == "tr_open" and row.map and cell.attrGet("style") in (None, "text-align:left"):
             line = lines[row.map[0]].lstrip("> ")
-            if line.startswith("|"):
-                cell.attrSet("style", f"text-indent: {typed_indent(line[1:])}ch")
+            if line.startswith("|") and content.children:
+                content.children.insert(0, Token("text", "", 0, content="\xa0" * typed_indent(line[1:])))
 
 
 def _title_and_date(front_matter: re.Match[str]) -> str:

@@ -54,8 +54,11 @@ _WORD_GAP = re.compile(r"(?<![-.\d])(([4-9]|\d\d+)p[xt]|(0?\.[3-9]|[1-9])[.\d]*r
 """A length of at least 4 pixels or 0.3 em."""
 _FOOTNOTE = re.compile(r"\[\^\d+\]: ")
 _CHECKBOX = re.compile(r"\s*\[[ xX]\]\s")
+_MARGIN_CHARACTERS = 200
+"""Limit of an indentation, which no page is wide enough to show."""
 _LINK_CONTEXT_CHARACTERS = 500
 """A link's target is not written if it stands among this many characters before it."""
+_NO_BREAK_SPACE = "\xa0"
 _COLLAPSIBLE = re.compile(r"[ \t\r\n]+")
 _ALERT = re.compile(r"\[![A-Za-z]+\]")
 """The beginning of an alert such as "[!NOTE]"."""
@@ -175,7 +178,7 @@ class _Renderer:
             flow.quote += _is_quotation(element)
             flow.level = _HEADINGS.get(element.tag, flow.level)
             flow.depths.append(_depth(element, flow.depths[-1], is_item=bool(label)))
-            flow.margins.append(flow.margins[-1] + own_indent(self.styles[element]))
+            flow.margins.append(min(flow.margins[-1] + own_indent(self.styles[element]), _MARGIN_CHARACTERS))
             number = "" if label == BULLET else label
             if number and not any(map(str.strip, element.itertext())):  # A number that stands alone, such as "§ 3".
                 flow.line += f"{number} "
@@ -191,7 +194,10 @@ class _Renderer:
 
     def tabbed(self, paragraphs: list[Block]) -> list[Block]:
         """Returns paragraphs that have tabs as a table, if they are one."""
-        text = "\n".join(block.text.removeprefix(f"{BULLET} " if block.begins_item else "") for block in paragraphs)
+        text = "\n".join(
+            _NO_BREAK_SPACE * round(block.indent) + block.text.removeprefix(f"{BULLET} " if block.begins_item else "")
+            for block in paragraphs
+        )
         if table := aligned_table(text, is_monospaced=False, doubts=self.doubts):
             return [block._replace(quote=paragraphs[0].quote) for block in table]
         self.doubts.add(column_doubt(text))
@@ -343,9 +349,10 @@ class _Renderer:
         else:
             text = _joined(flow.blocks)
         color = cell_color(self.styles[cell].get("background", ""))
-        indent = next((block.indent + typed_indent(block.text) for block in flow.blocks), 0)
+        first = next(iter(flow.blocks), Block(""))
+        text = " " * typed_indent(first.text) + text.lstrip()
         is_flagged = is_header and flow.boldness != {True}
-        return Cell(text.lstrip(), rows, integer(cell.get("colspan"), 1), is_header, color, indent, is_flagged)
+        return Cell(text, rows, integer(cell.get("colspan"), 1), is_header, color, first.indent, is_flagged)
 
 
 def _collapsed(text: str, style: Style, *, begins_line: bool) -> str:
@@ -358,7 +365,7 @@ def _collapsed(text: str, style: Style, *, begins_line: bool) -> str:
     blanks = text.removesuffix(words)
     if white_space != "break-spaces":
         blanks = _COLLAPSIBLE.sub(" ", blanks).lstrip(" ")
-    return "\N{NO-BREAK SPACE}" * typed_indent(blanks) + re.sub(r"\s", " ", words)
+    return _NO_BREAK_SPACE * typed_indent(blanks) + re.sub(r"\s", " ", words)
 
 
 def _depth(element: Element, outer: int, *, is_item: bool) -> int:

@@ -204,8 +204,9 @@ def column_names(header: list[Row], width: int) -> list[str]:
                 group = levels[number][column] or group
                 if name and (names.count(name) > 1 or not names[0]):
                     levels[number][column] = group
-    parts = (dict.fromkeys(level[column].rstrip(": ") for level in levels) for column in range(width))
-    return [" ".join(filter(None, one)) for one in parts]
+    parts = (dict.fromkeys(level[column].rstrip(": ") for level in levels) or [""] for column in range(width))
+    # In a row of units, a dash says that there is none.
+    return [" ".join(filter(None, (first, *(part for part in rest if part != "-")))) for first, *rest in parts]
 
 
 def _reads_as_header(row: Row, below: list[Row]) -> bool:

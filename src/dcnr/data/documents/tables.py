@@ -33,6 +33,7 @@ UNNAMED = "it is unclear whether a row of a table is a header, so the rows below
 FLAGGED = "the first row of a table was read as its header, but may be a row like the others"
 SLOTS_MOST = 2_000_000
 """Limit of a table's rows times its columns."""
+_MARGIN_WEIGHT = 2
 _NOTE = re.compile(
     r"[*†(¹²³].+|\w+: .+|(\S+ ){2,}\S+\.|.+ (in|en) (?i:[€$£]|eur(os?)?|usd|gbp|chf|pounds|dollars)(\W.*)?"
 )
@@ -55,7 +56,8 @@ class Cell(NamedTuple):
 
     @property
     def indentation(self) -> float:
-        return self.indent + typed_indent(self.text)
+        """The whole indentation. A margin is never a slip as a space may be, so that a narrower one counts."""
+        return _MARGIN_WEIGHT * self.indent + typed_indent(self.text)
 
 
 def table_blocks(

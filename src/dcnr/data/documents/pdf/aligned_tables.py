@@ -9,7 +9,7 @@ from itertools import pairwise
 from statistics import median, median_high
 
 from dcnr.data.documents.pdf.graphics import between
-from dcnr.data.documents.pdf.layout import ALIGNMENT_POINTS, Line, Rule, Span, Table, by_baseline, cell, is_left_aligned
+from dcnr.data.documents.pdf.layout import Line, Rule, Span, Table, by_baseline, cell, is_left_aligned
 from dcnr.data.documents.tables import Cell
 
 _Column = tuple[float, float]
@@ -32,8 +32,11 @@ _LEADING_EM = 0.85, 1.6
 """Range of the distance between a cell's lines. Closer lines belong to vertically centered cells."""
 _TIGHT_SHARE = 0.9
 """Lines that are closer than this share of the usual distance between rows belong to one row."""
+_INDENT_EM = 5
+"""Greatest indentation of a row below the name of its group."""
 _HEADING_SIZE = 1.15
 _WIDE_GAP_EM = 1.5
+_ALIGNMENT_POINTS = 2
 _MISFIT_SHARE = 0.25
 """If a greater share of its spans fits no column, a region is not read as a table."""
 
@@ -49,6 +52,8 @@ def aligned_tables(lines: list[Line], rules: list[Rule], continued: list[_Column
                 continue
             end = _end(rows, start)
             while start > done and _is_top_of_header(rows[start - 1], rows[start]):
+                start -= 1
+            if start > done and _names_first_group(rows[start - 1], rows[start:end]):
                 start -= 1
             if table := _table(rows[start:end], rules, continued if start <= _HEADER_LINES else []):
                 yield table
@@ -105,6 +110,17 @@ def _is_top_of_header(line: Line, below: Line) -> bool:
     return _distance(line, below) < _LEADING_EM[1 if is_over_value and is_over_one else 0]
 
 
+def _is_indented(line: Line, other: Line) -> bool:
+    return _ALIGNMENT_POINTS < line[0].left - other[0].left < _INDENT_EM * line[0].size
+
+
+def _names_first_group(line: Line, table: list[Line]) -> bool:
+    """Whether a line above a table stands out to the left of its rows, as the name of a later group does."""
+    if len(line) > 1 or _distance(line, table[0]) > _ROW_DISTANCE_EM or not _is_indented(table[0], line):
+        return False
+    return any(len(row) == 1 and abs(row[0].left - line[0].left) < _ALIGNMENT_POINTS for row in table)
+
+
 def _end(lines: list[Line], start: int) -> int:
     """Returns the index after the last line of the table that begins at ``start``."""
     end, widest, greatest = start + 1, lines[start], 0.0
@@ -117,7 +133,9 @@ def _end(lines: list[Line], start: int) -> int:
         is_staggered = index + 1 < len(lines) and _distance(line, lines[index + 1]) < _LEADING_EM[0]
         if len(line) > 1:
             is_header = all(one.bold and not re.search(r"\d", one.text) for one in line)
-            if is_header and index > start + 1 and not any(one.bold for one in lines[end - 1]):
+            neighbors = lines[index - 1], *lines[index + 1 : index + 2]
+            names_group = all(_is_indented(neighbor, line) for neighbor in neighbors)
+            if is_header and not names_group and index > start + 1 and not any(one.bold for one in lines[end - 1]):
                 break
             end, widest = index + 1, max(line, widest, key=len)
         elif is_first_column and (
@@ -208,7 +226,7 @@ def _aligned(column: list[Span]) -> int:
     aligned: set[int] = set()
     for edges in zip(*((one.left, one.right, one.center[0]) for one in column), strict=True):
         for first, second in pairwise(sorted(range(len(edges)), key=edges.__getitem__)):
-            if edges[second] - edges[first] < ALIGNMENT_POINTS:
+            if edges[second] - edges[first] < _ALIGNMENT_POINTS:
                 aligned |= {first, second}
     return len(aligned)
 

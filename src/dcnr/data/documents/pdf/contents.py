@@ -109,7 +109,7 @@ def continuation(
     keyed = [row for row in first + rows if row and row[0].text and row != first[0]]
     if has_new_header:
         first[_KEPT_ROWS:] = rows
-    elif any(paths := list(ancestors(row[0].indent for row in keyed))):
+    elif any(paths := list(ancestors(row[0].indentation for row in keyed))):
         first += [keyed[at] for at in (*paths[-1], len(keyed) - 1) if any(keyed[at] is row for row in rows)]
     blocks: list[Block] = []
     for block in whole:

@@ -26,7 +26,7 @@ _LEAST_CONTRAST = 12
 _RENDERED_PIXELS = 1000
 _CHECKBOX_POINTS = 6, 16
 _ARROWHEAD_POINTS = 2, 20
-_TRIANGLE_CORNERS = 3
+_TRIANGLE_CORNERS, _ARROW_CORNERS = 3, 7
 
 
 def with_addresses(function: Any, result: Any, *more: Any) -> Callable[..., Any]:
@@ -62,6 +62,7 @@ class Graphics:
         self._squares: list[Box] = []
         self._ticks: list[Box] = []
         self._arrowheads: list[Box] = []
+        self._has_block_arrow = False
         self._line_ends: list[tuple[float, float]] = []
         self._color = [ctypes.c_uint() for _ in "RGBA"]
         self._read([_page_object(page.raw, n) for n in range(raw.FPDFPage_CountObjects(page))], self.upright)
@@ -110,9 +111,9 @@ class Graphics:
             yield square, any(square.contains(*center) for center in centers)
 
     def has_arrows(self) -> bool:
-        """Whether a line ends in a small triangle."""
+        """Whether a line ends in a small triangle, or a shape is an arrow."""
         heads, ends = self._arrowheads[:_AREAS_MOST], self._line_ends[-_SEGMENTS_MOST:]
-        return any(head.contains(*end) for head in heads for end in ends)
+        return self._has_block_arrow or any(head.contains(*end) for head in heads for end in ends)
 
     @cached_property
     def _rendered(self) -> tuple[bytes, int, float]:
@@ -148,6 +149,7 @@ class Graphics:
                 self._arrowheads.append(Box(box.left - 1, box.bottom - 1, box.right + 1, box.top + 1))
             elif stroked and points[0] != points[-1]:
                 self._line_ends += points[0], points[-1]
+            self._has_block_arrow |= long > _CHECKBOX_POINTS[1] and _is_block_arrow(points, edges)
             is_small = short > SNAP_POINTS / 2 and SNAP_POINTS < long <= _CHECKBOX_POINTS[1]
             if is_small and short > SNAP_POINTS and brightness is not None and brightness < _WHITE / 2:
                 self._ticks.append(box)
@@ -212,6 +214,13 @@ def _subpaths(handle: Any, matrix: pypdfium2.PdfMatrix) -> Iterator[tuple[list[t
             edges.append(_bounds(points[-2:]))
     if points:
         yield points, edges
+
+
+def _is_block_arrow(points: list[tuple[float, float]], edges: list[Box]) -> bool:
+    """Whether a path has an arrow's seven corners, and only the two edges of its tip are slanted."""
+    if len(set(points)) != _ARROW_CORNERS or len(edges) < _ARROW_CORNERS - 1:
+        return False
+    return sum(min(edge.right - edge.left, edge.top - edge.bottom) > _SLANT_POINTS for edge in edges) == 2
 
 
 def _bounds(points: list[tuple[float, float]]) -> Box:

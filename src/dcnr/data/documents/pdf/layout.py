@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import NamedTuple
 
 from dcnr.data.documents.pdf.bidi import is_right_to_left
@@ -16,10 +16,8 @@ COLUMN_GAP_EM = 0.75
 """A wider gap between words ends a span."""
 PAGE_BREAK_SHARE = 0.25
 """A page ends in a forced break if more than this share of its height is empty below the text."""
-ALIGNMENT_POINTS = 2
-"""Edges up to this far apart are aligned."""
-_CHARACTER_POINTS = 4
-"""Width of a character in the small type of tables."""
+_CHARACTER_POINTS = 6
+"""Generous estimate of the width of a character, in which the indentation of cells is counted."""
 STRUCK = "\u200b"
 """The text of a struck word. It keeps its place until spans are formed, so that it leaves no gap between columns."""
 
@@ -141,4 +139,9 @@ def is_left_aligned(column: list[Span]) -> bool:
 
 
 def _places(positions: Iterable[float]) -> int:
-    return sum(second - first > ALIGNMENT_POINTS for first, second in pairwise(sorted(positions)))
+    """Counts the distinct positions, apart from rounding errors."""
+    count, last = 0, -math.inf
+    for position in sorted(positions):
+        if position - last > 1:
+            count, last = count + 1, position
+    return count

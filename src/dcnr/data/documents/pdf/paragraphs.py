@@ -73,7 +73,7 @@ def _paragraphs(lines: list[TextLine], starts: dict[TextLine, float]) -> Iterato
             if (
                 gaps[index] < _PARAGRAPH_GAP * leading
                 and room < word_width
-                and not (next_word[:1].isupper() and _is_outline(neighbors, starts))
+                and not _begins_outline_line(lines, index + 1, lines[start], neighbors, starts)
                 and not _begins_mail_line(lines[index + 1].text, line.text)
                 and not _begins_item(lines[index + 1], lines[start], line, starts)
             ):
@@ -84,12 +84,28 @@ def _paragraphs(lines: list[TextLine], starts: dict[TextLine, float]) -> Iterato
         start = index + 1
 
 
-def _is_outline(lines: list[TextLine], starts: dict[TextLine, float]) -> bool:
-    """Whether lines are too short to be wrapped, have no markers, and differ in their indentation, but not all."""
-    if any(line.right - starts[line] > _OUTLINE_EM * line.size or MARKER.match(line.text) for line in lines):
+def _begins_outline_line(
+    lines: list[TextLine], index: int, first: TextLine, neighbors: list[TextLine], starts: dict[TextLine, float]
+) -> bool:
+    """Whether a line begins a paragraph in or beside a list of lines that are too short to be wrapped.
+
+    ``first`` is the first line of the paragraph above it, and ``neighbors`` are the lines around it.
+    """
+    above, line, *below = lines[index - 1 : index + 2]
+    slack = _CHARACTER_EM * line.size
+
+    def is_short(candidate: TextLine) -> bool:
+        return candidate.right - starts[candidate] <= _OUTLINE_EM * candidate.size
+
+    if not (line.text[:1].isupper() or MARKER.match(line.text)):
         return False
-    edges = sorted(round(starts[line]) for line in lines)
-    return edges[-1] - edges[0] > _CHARACTER_EM * lines[0].size and len(set(edges)) < len(edges)
+    if above.text.endswith((".", ":")) and below and is_short(line) and starts[below[0]] > starts[line] + slack:
+        return True  # The name of the first group.
+    if MARKER.match(first.text):
+        return is_short(above) and starts[line] < starts[first] - slack
+    edges = sorted(round(starts[neighbor]) for neighbor in neighbors)
+    is_indented = edges[-1] - edges[0] > slack and len(set(edges)) < len(edges)  # Centered lines all begin elsewhere.
+    return is_indented and all(is_short(neighbor) and not MARKER.match(neighbor.text) for neighbor in neighbors)
 
 
 def _begins_mail_line(text: str, above: str) -> bool:

@@ -201,8 +201,10 @@ class Words:
             return False
         return _text_object(self._address, last) == style.address or abs(self._origin(last)[1] - style.baseline) < 1
 
-    def _format(self, index: int) -> tuple[int, bool]:
-        return round(self._style(index).size), self._is_struck(index)
+    def _format(self, index: int) -> tuple[int, int, bool]:
+        """Returns what the characters of a word share. PDFium may join digits that stand below each other."""
+        style = self._style(index)
+        return round(style.size), round(style.baseline), self._is_struck(index)
 
     def _strikes(self, style: _Style) -> list[Rule]:
         low, high = _STRIKE_EM
