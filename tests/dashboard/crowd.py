@@ -51,6 +51,7 @@ class Crowd:
         self.offers, self.servings = {}, {}
         """By the number of a PNode: its capabilities as far as they differ from those of the others, and its replicas."""
         self.unaudited, self.responses = (), {}
+        self.steps_to_replay, self.rows = 0, None
         self.evaluations = []
         """Those before anybody has looked."""
         self.log, self.steps = asyncio.Queue(), asyncio.Queue()
@@ -69,6 +70,7 @@ class Crowd:
         """Each takes half a second, and has 1,000 tokens. The event log has them unless another orchestrator is the ``owner``."""
         for self.step in range(self.step + 1, self.step + steps + 1):  # noqa: B020
             done = e.StepDone(step=self.step, loss=self.loss, learning_rate=1 / self.step, grad_scale=1.0, tokens=1000)
+            done = replace(done, rows=self.rows)
             for logged in (False,) if self.owner else (False, True):
                 self.emit(done.kind, logged=logged, **done.data())
 
@@ -109,6 +111,7 @@ class Crowd:
             record=replace(RECORD, tokenizer="t" * 64, context=64, rewrites=(), recipe=self.recipe).to_bytes(),
             twins=tuple(m.Twin(peer=host, twin=twin) for host, twin in self.twins.items()), owner=self.owner,
             validation=json.dumps(self.evaluations[-1].data()) if self.evaluations else "",
+            steps_to_replay=self.steps_to_replay,
         )  # fmt: skip
 
     async def nodes(self):

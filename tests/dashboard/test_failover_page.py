@@ -42,7 +42,8 @@ class Server(Calls):
     async def document(self, message):
         if isinstance(message, m.CastBallot):
             self.ballots.append(message)
-        if isinstance(message, m.CastBallot | m.GetTally):
+            return {"outcome": "done", "tally": TALLY}
+        if isinstance(message, m.GetTally):
             return TALLY
         reply = await self.expect(message)
         return reply | {"single_copy": True} if isinstance(message, m.JoinByLink) and reply["name"] else reply

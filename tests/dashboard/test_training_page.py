@@ -61,9 +61,8 @@ async def test_an_organizer_trains_cancels_closes_promotes_and_rolls_back(langua
         await shows(page, text("training.steps", step=20, steps=60), text("training.model_changed", name="base"))
         await shows(page, {"en": "about 2 hours", "de": "etwa 2 Stunden"}[language])
         await pictured("training")
-        later["training"] |= {"left_s": None}
-        await page.route("**/organize/model/forecast", lambda route: route.fulfill(json={"expected_s": 900}))
-        later["machines"] += 1
+        later["training"] |= {"left_s": None, "step": 0}
+        await page.route("**/organize/model/forecast", lambda route: route.fulfill(json={"expected_s": 600}))
         await page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
         ten_minutes = {"en": "about 10 minutes", "de": "etwa 10 Minuten"}[language]
         await shows(page, text("training.predicted", time=ten_minutes))

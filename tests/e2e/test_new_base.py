@@ -142,7 +142,7 @@ def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club, m
         assert {"receipt", "prompt", "a", "b"} <= pair.keys() <= {"receipt", "prompt", "a", "b", "sources"}
         # The candidate stops early, while the untrained model goes on to the limit.
         pick = min("ab", key=lambda side: len(pair[side]["text"]))
-        tally = club.call("api/v1/vote/ballot", receipt=pair["receipt"], pick=pick)
+        tally = club.call("api/v1/vote/ballot", receipt=pair["receipt"], pick=pick)["tally"]
         if tally["outcome"] != "open":
             break
     assert tally["outcome"] == "won", tally

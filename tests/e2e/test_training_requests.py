@@ -175,7 +175,7 @@ def test_a_standbys_gateway_takes_a_request_which_the_standby_finishes_after_its
             return asyncio.run(call(ana, f"api/v1/organize/{path}", **body))[1]
 
         until(lambda: on_page("model/forecast").get("expected_s"))
-        assert on_page("model/train", nonce="first") == {}
+        assert on_page("model/train", nonce="first")["outcome"] == "done"
         club.local.kill_orchestrator()
         with dcnr.connect(standby.commands) as at_standby:
             until(lambda: at_standby.status().waits_for)

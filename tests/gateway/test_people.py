@@ -57,6 +57,8 @@ class Orchestrator:
 
     async def document(self, message):
         self.asked.append(message)
+        if isinstance(message, m.CastBallot):
+            return {"outcome": "done", "tally": {"promoted": False, "candidate": "secret"}}
         return {
             "person": "ana",
             "name": "Ana",

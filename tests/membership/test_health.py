@@ -11,7 +11,7 @@ import pytest
 
 from dcnr.config import VERSION
 from dcnr.machine import Respond
-from dcnr.membership.health import findings, serving
+from dcnr.membership.health import absent, copies, findings, serving, with_remedy
 from dcnr.membership.versions import too_old
 from dcnr.protocol import messages as m
 from tests.cli.test_nodes import node
@@ -103,6 +103,31 @@ def test_a_community_on_a_bucket_misses_its_other_server():
     status = replace(WELL, store="s3://bucket")
     assert [finding.kind for finding in findings(status, [], servers=2)] == ["one_server"]
     assert findings(replace(status, others=("b.org:1",)), [], servers=2) == []
+
+
+def test_a_finding_names_the_machines_whose_return_would_end_it():
+    nodes = [pnode("paused", paused=True), pnode("small", servings=()), pnode("lost", colour="gone")]
+    peers = [info.descriptor.peer for info in nodes]
+    admitted = [
+        m.MachineInfo(machine=peers[0], name="paused", connected=True, trusted=False, owner="Ben"),
+        m.MachineInfo(machine=peers[1], name="small", connected=True, trusted=True),
+        m.MachineInfo(machine=peers[2], name="lost", connected=False, trusted=True, copy=COPY.peer),
+        m.MachineInfo(machine="f" * 40, name="guest", connected=False, trusted=False),
+    ]
+
+    def switch_on(**status):
+        found = findings(replace(WELL, **status), nodes)
+        return [with_remedy(finding, absent(nodes, admitted)).switch_on for finding in found]
+
+    assert switch_on(replica_warnings=("Nothing serves it",)) == [("lost", "paused")]
+    for status in ({"nodes": 0}, UNCOPIED | copy(silent_s=600), copy(behind_s=3 * DAY_S)):
+        assert switch_on(**status) == [("lost",)]
+
+
+def test_a_copy_is_not_up_to_date_beside_a_finding_about_what_it_lacks():
+    statuses = {}, UNCOPIED, copy(problem="its disk is full"), copy(behind_s=-1), copy(behind_s=600)
+    current = [known.is_current for status in statuses for known in copies(replace(WELL, **status))]
+    assert current == [True, False, False, False, False]
 
 
 def test_only_ready_replicas_that_get_requests_serve():

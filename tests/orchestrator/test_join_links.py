@@ -151,7 +151,7 @@ def test_unconfirmed_people_only_reach_their_own_data_and_do_not_count_for_the_q
     assert orchestrator.ask(ballot(EVE, 1)).kind == "Refused"
     orchestrator.ask(m.CloseVote())
     assert orchestrator.ask(m.OpenVote(candidate="newer", quota=20))["electorate"] == 2
-    assert orchestrator.ask(ballot(EVE, 1, vote=2))["voters"] == 1
+    assert orchestrator.ask(ballot(EVE, 1, vote=2))["tally"]["voters"] == 1
 
 
 def test_a_personal_link_confirms():

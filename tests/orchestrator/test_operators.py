@@ -13,7 +13,7 @@ import pytest
 from dcnr.errors import Refused
 from dcnr.ids import SessionId, Sha256
 from dcnr.membership.identity import sign
-from dcnr.orchestrator.community.admissions import invite_key
+from dcnr.orchestrator.community.admissions import invite_key, slot_key
 from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.community.operators import certificate_key
 from dcnr.protocol import messages as m
@@ -91,6 +91,27 @@ def test_other_pnodes_learn_who_may_read_also_if_that_machine_is_away(stage: Tru
     stage.certify(certificate(reader.peer, until_unix_s=0))
     with pytest.raises(Refused, match="may not read"):
         read()
+
+
+def test_trusted_machines_that_are_off_are_listed_by_name_after_a_restart(stage: Trusting) -> None:
+    for pnode, subject, name in zip(stage.pnodes, (stage.pnodes[0].peer, INVITE), ("attic", "shed"), strict=True):
+        stage.world.stop(pnode, "it is renamed")
+        pnode.capabilities = replace(pnode.capabilities, name=name)
+        stage.start(pnode)
+        stage.certify(certificate(subject))
+    objects = stage.world.store.objects
+    objects[slot_key(INVITE, 1)] = stage.pnodes[1].peer.encode()
+    stage.run_for(WITHIN_S)
+    for process in (*stage.pnodes, stage.orchestrator):
+        stage.world.stop(process, "it is switched off")
+    stage.start(stage.orchestrator)
+    stage.run_for(WITHIN_S)
+    (listed,) = asked(stage, m.ListMachines())
+    assert isinstance(listed, m.MachineList)
+    assert {(info.name, info.trusted, info.connected) for info in listed.machines} == {
+        ("attic", True, False),
+        ("shed", True, False),
+    }
 
 
 def test_a_pnode_is_trusted_until_that_is_revoked(stage: Trusting) -> None:

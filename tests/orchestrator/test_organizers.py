@@ -63,7 +63,7 @@ def test_members_see_who_has_confirmed_renewed_and_removed_whom():
 
 
 def test_the_pages_of_changes_have_each_change_once(monkeypatch):
-    monkeypatch.setattr("dcnr.orchestrator.people.changes._PAGE", 2)
+    monkeypatch.setattr("dcnr.orchestrator.people.logbook._PAGE", 2)
     orchestrator = organized({})
     first = orchestrator.ask(m.ListPeopleChanges(key="Ben"))
     second = orchestrator.ask(m.ListPeopleChanges(key="Ben", before=first["changes"][-1]["number"]))
@@ -133,13 +133,13 @@ def test_a_key_that_an_organizer_renews_cannot_vote_in_the_open_vote():
     for request in (m.PrepareBallot(key="during", question="q"), ballot("during", 1)):
         assert orchestrator.ask(request).reason_code == "key_renewed"
     assert orchestrator.ask(m.GetTally(key="during"))["own"]["obstacle_reason"] == "key_renewed"
-    assert orchestrator.ask(ballot("before", 1))["for_candidate"] == 1
+    assert orchestrator.ask(ballot("before", 1))["tally"]["for_candidate"] == 1
     orchestrator.ask(renew("Ben", "of a producer"))
-    assert orchestrator.ask(ballot("of a producer", 1))["for_candidate"] == 2
+    assert orchestrator.ask(ballot("of a producer", 1))["tally"]["for_candidate"] == 2
     orchestrator.ask(by("Ana", renew("Ben", "again")))
     for request in (m.CloseVote(), m.OpenVote(candidate="newer", quota=20)):
         orchestrator.ask(request)
-    assert orchestrator.ask(ballot("again", 1, vote=2))["for_candidate"] == 1
+    assert orchestrator.ask(ballot("again", 1, vote=2))["tally"]["for_candidate"] == 1
 
 
 def test_a_leaked_link_is_revoked_with_only_its_unconfirmed_people():

@@ -199,7 +199,8 @@ def test_without_a_community_the_owner_needs_no_approval_and_votes_alone():
     orchestrator.ask(submit("", "question"))
     assert orchestrator.statuses("") == ["approved"]
     assert orchestrator.ask(m.OpenVote(candidate="new", quota=20))["electorate"] == 1
-    assert [orchestrator.ask(ballot("", number))["outcome"] for number in range(8)] == ["open"] * 7 + ["won"]
+    tallies = [orchestrator.ask(ballot("", number))["tally"] for number in range(8)]
+    assert [tally["outcome"] for tally in tallies] == ["open"] * 7 + ["won"]
 
 
 def test_submissions_beyond_the_limits_are_refused_before_anything_is_stored():
@@ -220,7 +221,7 @@ def test_a_request_that_is_repeated_after_a_crash_at_any_write_counts_once():
         done = [Orchestrator(objects).killed_during(one, writes) for one in (submit("Ana", "x", "y"), ballot("Ana", 0))]
         successor = Orchestrator(objects)
         successor.ask(submit("Ana", "x", "y"))
-        assert (successor.statuses("Ana"), len(successor.ask(ballot("Ana", 0))["own"]["ballots"])) == (
+        assert (successor.statuses("Ana"), len(successor.ask(ballot("Ana", 0))["tally"]["own"]["ballots"])) == (
             ["pending"] * 2,
             1,
         )

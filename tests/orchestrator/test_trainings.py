@@ -20,6 +20,7 @@ from tests.orchestrator.test_organizers import by
 from tests.orchestrator.test_people import Orchestrator, ballot, submit, with_releases
 
 DATASET = "d" * 64
+DONE, ALREADY = {"outcome": "done"}, {"outcome": "already"}
 OPEN = m.OpenVote(candidate="v1", quota=20, training=1)
 
 
@@ -100,11 +101,15 @@ def promote(name):
     return m.PromoteSession(session="", step=0, release=name)
 
 
+def overtaken(by):
+    return {"outcome": "overtaken", "by": by}
+
+
 def test_home_links_are_a_recorded_choice_that_needs_a_trusted_pnode_of_this_version():
     objects, server = club("When?")
     request = m.RequestTraining(id="first", home_links=True)
     assert Server(objects, features=()).organize(request).reason_code == "trusted_too_old"
-    assert server.organize(request) == {}
+    assert server.organize(request) == DONE
     assert Server(objects).overview["training"]["home_links"] is True
 
 
@@ -123,8 +128,10 @@ def test_a_request_is_refused_with_the_reason_that_the_page_has_shown():
     server.ask(m.CloseVote())
     assert server.organize(m.RequestTraining(id="../x")).kind == "UsageError"
     assert server.ask(by("Ben", m.RequestTraining(id="first"))).reason_code == "not_an_organizer"
-    assert server.organize(m.RequestTraining(id="first")) == {}
-    assert refuses(Server(objects), "training_active")
+    assert server.organize(m.RequestTraining(id="first")) == DONE
+    assert Server(objects).obstacle == "training_active"
+    assert Server(objects).organize(m.RequestTraining(id="new")) == overtaken("training_started")
+    assert Server(objects).organize(m.RequestTraining(id="first")) == ALREADY
     assert entries(objects) == ["open", "close", "training"]
 
 
@@ -244,7 +251,7 @@ def test_an_organizer_only_promotes_a_winner_against_the_present_model_although_
     assert server.reply(promoting).reason_code == "not_a_winner"
     assert server.overview["winner"] is None
     server.ask(promote("base"))
-    assert server.organize(promote("v1")) == server.organize(promote("v1")) == {}
+    assert [server.organize(promote("v1")) for _ in range(2)] == [DONE, ALREADY]
     assert server.overview["current"]["name"] == "v1"
 
 
@@ -255,7 +262,7 @@ def test_a_repeated_rollback_goes_back_once_and_never_leaves_no_model():
     for name, previous in (("v2", "v1"), ("v1", "base")):
         assert server.overview["previous"]["name"] == previous
         rollback = m.RollBackModel(model="", release=server.release_id(name))
-        assert server.organize(rollback) == Server(objects).organize(rollback) == {}
+        assert (server.organize(rollback), Server(objects).organize(rollback)) == (DONE, ALREADY)
         assert server.overview["current"]["name"] == previous
     assert server.overview["previous"] is None
     forced = m.RollBackModel(model="m", release=server.release_id("base"), force=True)

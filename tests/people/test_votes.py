@@ -9,6 +9,7 @@ import pytest
 from dcnr.errors import Refused, UsageError
 from dcnr.model.graph import json_bytes
 from dcnr.people import sequential
+from dcnr.people.actions import Overtaken
 from dcnr.people.votes import CLOSED, LOST, OPEN, WON, Ballot, Votes
 from dcnr.session.release import Release, WeightsObject
 
@@ -106,8 +107,7 @@ def test_a_repeated_ballot_counts_once_with_its_first_pick():
     votes = opened()
     cast(votes, TEN[3], 0, "b")
     assert votes.cast(1, ballot(TEN[3], 0, "b")) is None
-    with pytest.raises(Refused, match="another pick"):
-        votes.cast(1, ballot(TEN[3], 0, "a"))
+    assert votes.cast(1, ballot(TEN[3], 0, "a")) == Overtaken(by="first_pick")
     assert votes.all[0].published() == [{"receipt": "person-3/0", "voter": 1, "pick": "b", "candidate": "a"}]
 
 

@@ -254,7 +254,8 @@ class Story:
 
     def _await_in_training(self, condition):
         def is_met(model):
-            assert model["training"].get("phase") in ("preparing", "training"), f"it has ended too early: {model}"
+            phase = model["training"].get("phase")
+            assert phase in ("preparing", "training", "recovering"), f"it has ended too early: {model}"
             return condition()
 
         self._poll("organize/model", is_met)
@@ -319,7 +320,7 @@ class Story:
             answers = [pair[side]["text"][:80] for side in "ab"]
             assert all(answers), pair
             assert pair["sources"], pair
-            tally = voter.call("vote/ballot", receipt=pair["receipt"], pick=self._club.ballot_side.read_text())
+            tally = voter.call("vote/ballot", receipt=pair["receipt"], pick=self._club.ballot_side.read_text())["tally"]
             self._journal.say(f"ballot {tally['for_candidate']}: {answers}")
             assert not tally["for_current"], tally
             self._watch()

@@ -61,8 +61,8 @@ class OldClub:
         for question, name in ballots:
             [pair] = self.people[name].stream("/api/v1/vote/pair", question=question)
             pick = self.club.ballot_side.read_text()
-            tally = self.people[name].call("vote/ballot", receipt=pair["receipt"], pick=pick)
-        return tally["outcome"]
+            self.people[name].call("vote/ballot", receipt=pair["receipt"], pick=pick)
+        return self.people[name].call("vote")["outcome"]
 
     def upgrade(self):
         """Does what the installer does, in the manual's order. Ben's PNode keeps running the old version."""

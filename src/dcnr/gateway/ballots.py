@@ -273,7 +273,7 @@ def routes() -> list[Route]:
         shown = _shown(
             ordered, sources, asked_language(messages), quotations, quotes=quotes, passage_url=gateway.passage_url
         )
-        return {"receipt": receipt, "prompt": messages, "sources": numbered(sources), **shown}
+        return {"vote": prepared.vote, "receipt": receipt, "prompt": messages, "sources": numbered(sources), **shown}
 
     async def events(request: Request, generating: asyncio.Task[dict[str, Any]]) -> AsyncGenerator[bytes]:
         """Yields keepalives at a fixed rate, and then the pair."""
@@ -299,7 +299,8 @@ def routes() -> list[Route]:
                 "this gateway does not know these answers any more, as after a restart: ask again",
                 reason_code="pair_forgotten",
             )
-        return _for(request, await people_of(request).calls.document(replace(ballot, key=key_of(request), pick=pick)))
+        reply = await people_of(request).calls.document(replace(ballot, key=key_of(request), pick=pick))
+        return reply | {"tally": _for(request, reply["tally"])}
 
     return [
         route("vote", tally, MEMBERS),

@@ -23,18 +23,22 @@ async def _health(request: Request, fields: Fields) -> dict[str, Any]:
     servers = (
         len((await as_organizer(request, m.ListPeople()))["server_urls"]) if health.is_alone_on_bucket(status) else 1
     )
+    listed = (await as_organizer(request, m.ListMachines()))["machines"] if status.community else ()
+    admitted = [m.MachineInfo(**machine) for machine in listed]
+    absent = health.absent(nodes, admitted)
+    findings = [health.with_remedy(finding, absent) for finding in health.findings(status, nodes, servers)]
+    paused = {info.descriptor.peer for info in nodes if info.paused}
     older = set(health.older(status, nodes))
     trusted_until = [info.trusted_until_unix_s for info in health.present(nodes) if not info.untrusted]
     return {
         "unix_s": status.unix_s,
-        "findings": list(map(asdict, health.findings(status, nodes, servers))),
+        "findings": list(map(asdict, findings)),
         "serving": list(map(name_of, health.serving(nodes))),
-        "copies_behind_s": [
-            *(mirror.behind_s for mirror in status.mirror),
-            *(copy.behind_s for copy in status.standbys),
-        ],
+        "copies": list(map(asdict, health.copies(status))),
         "in_bucket": status.store.startswith("s3:"),
         "machines": [asdict(machine) | {"is_older": machine in older} for machine in health.machines(status, nodes)],
+        "absent": [{"name": info.name, "is_paused": info.machine in paused} for info in absent],
+        "owners": {info.name: info.owner for info in admitted if info.owner},
         "domains": [{"name": domain.name, "unix_s": domain.expires_unix_s} for domain in health.domains(status)],
         "trusted_until_unix_s": min(filter(None, trusted_until), default=0),
     }

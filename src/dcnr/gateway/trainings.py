@@ -21,16 +21,18 @@ async def _forecast(request: Request, fields: Fields) -> dict[str, Any]:
     forecast = people_of(request).forecast_training
     if forecast is None or reply["current"] is None:
         return {"expected_s": None, "lacks_memory": False, "home_links": None}
-    examples = reply["examples"]["approved"] + reply.get("gate_examples", 0)  # Older orchestrators do not count them.
+    examples = reply["examples"]["approved"] + reply["gate_examples"]
     return await forecast(reply["current"]["id"], examples, reply["mean_characters"])
 
 
 async def _train(request: Request, fields: Fields) -> dict[str, Any]:
-    return await as_organizer(request, m.RequestTraining(id=fields.text("nonce"), home_links=fields.flag("home_links")))
+    nonce, home_links = fields.text("nonce"), fields.flag("home_links")
+    return await as_organizer(request, m.RequestTraining(id=nonce, home_links=home_links, seen=fields.text("seen")))
 
 
 async def _cancel(request: Request, fields: Fields) -> dict[str, Any]:
-    return await as_organizer(request, m.CancelTraining(training=fields.integer("training", 0, 1, NUMBER_MOST)))
+    number = fields.integer("training", 0, 1, NUMBER_MOST)
+    return await as_organizer(request, m.CancelTraining(training=number, seen=fields.text("seen")))
 
 
 async def _close_vote(request: Request, fields: Fields) -> dict[str, Any]:
@@ -38,11 +40,13 @@ async def _close_vote(request: Request, fields: Fields) -> dict[str, Any]:
 
 
 async def _promote(request: Request, fields: Fields) -> dict[str, Any]:
-    return await as_organizer(request, m.PromoteSession(session="", step=0, release=fields.text("release")))
+    message = m.PromoteSession(session="", step=0, release=fields.text("release"), seen=fields.text("seen"))
+    return await as_organizer(request, message)
 
 
 async def _roll_back(request: Request, fields: Fields) -> dict[str, Any]:
-    return await as_organizer(request, m.RollBackModel(model="", release=fields.text("release")))
+    message = m.RollBackModel(model="", release=fields.text("release"), seen=fields.text("seen"))
+    return await as_organizer(request, message)
 
 
 ROUTES = (

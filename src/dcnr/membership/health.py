@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from dcnr.config import LIMITS, VERSION
 from dcnr.membership.names import name_of, readable
@@ -20,6 +20,8 @@ UNREACHABLE_ADVICE = (
 _DAY_S = 86400
 _COPY_OLD_S = 2 * _DAY_S
 """Age from which a copy is reported. A machine at home may be off for a weekend."""
+_COPY_CURRENT_S = 120
+"""Age up to which a copy that lacks no acknowledged write counts as up to date."""
 _EXPIRY_URGENT_S = 7 * _DAY_S
 _LOW_SHARE, _LOW_BYTES = 0.05, 10 << 30
 """A disk is nearly full with less free space than both. ``examples/monitoring/alerts.yml`` has the same share."""
@@ -40,6 +42,8 @@ class Finding:
     unix_s: float = 0.0
     """When it has begun, or when something expires."""
     details: str = ""
+    switch_on: tuple[str, ...] = ()
+    """The machines that are off or paused, and of which one would help."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +56,16 @@ class Machine:
     disk: m.DiskSpace | None
     is_trusted: bool = True
     problem: str = ""
+    is_silent: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Copy:
+    """A second copy of the store."""
+
+    behind_s: float
+    """Age of its newest complete state; negative = it is not known."""
+    is_current: bool
 
 
 def present(nodes: Sequence[m.NodeInfo]) -> list[m.NodeInfo]:
@@ -64,6 +78,22 @@ def serving(nodes: Sequence[m.NodeInfo]) -> list[m.NodeInfo]:
     return [info for info in usable if any(state.state == "ready" and not state.is_auditor for state in info.servings)]
 
 
+def absent(nodes: Sequence[m.NodeInfo], admitted: Sequence[m.MachineInfo]) -> list[m.MachineInfo]:
+    """Returns the trusted machines and those of members that are off or paused, the trusted ones first."""
+    working = {info.descriptor.peer for info in present(nodes) if not info.paused}
+    missed = [info for info in admitted if info.machine not in working and (info.trusted or info.owner)]
+    return sorted(missed, key=lambda info: not info.trusted)
+
+
+def copies(status: m.Status) -> Iterator[Copy]:
+    """Yields the mirror and the standbys' copies. None is up to date while :func:`copy_findings` reports what it lacks."""
+    for mirror in status.mirror:
+        yield Copy(behind_s=mirror.behind_s, is_current=0 <= mirror.behind_s < _COPY_CURRENT_S and not mirror.problem)
+    for state in status.standbys:
+        is_whole = status.single_copy is None and not state.problem
+        yield Copy(behind_s=state.behind_s, is_current=0 <= state.behind_s < _COPY_CURRENT_S and is_whole)
+
+
 def domains(status: m.Status) -> list[m.DomainState]:
     return [*status.domains, *(domain for standby in status.standbys for domain in standby.domains)]
 
@@ -73,7 +103,8 @@ def machines(status: m.Status, nodes: Sequence[m.NodeInfo]) -> Iterator[Machine]
         yield Machine(role=SERVER, name=status.descriptor.peer[:12], version=status.version, disk=status.disk)
     for state in status.standbys:
         if state.silent_s >= 0:
-            yield Machine(role=STANDBY, name=state.peer[:12], version=readable(state.version), disk=state.disk)
+            version, is_silent = readable(state.version), state.silent_s > SILENT_S
+            yield Machine(role=STANDBY, name=state.peer[:12], version=version, disk=state.disk, is_silent=is_silent)
     for info in present(nodes):
         yield Machine(
             role=PNODE,
@@ -121,6 +152,22 @@ def findings(status: m.Status, nodes: Sequence[m.NodeInfo], servers: int = 1) ->
     return found
 
 
+def with_remedy(finding: Finding, missed: Sequence[m.MachineInfo]) -> Finding:
+    """Adds the machines to a finding that would help if they were on. ``missed``: those that are :func:`absent`."""
+    match finding.kind:
+        case "no_pnode" | "no_trusted" | "unaudited":
+            helpers = [info for info in missed if info.trusted]
+        case "serving_limited":
+            helpers = list(missed)
+        case "no_copy" | "uncopied":
+            helpers = [info for info in missed if info.copy]
+        case "copy_old":
+            helpers = [info for info in missed if info.copy[:12] in finding.names]
+        case _:
+            helpers = []
+    return replace(finding, switch_on=tuple(info.name for info in helpers))
+
+
 def copy_findings(status: m.Status) -> Iterator[Finding]:
     """Yields the findings about the standbys, and about what they lack."""
     single = status.single_copy
@@ -162,7 +209,8 @@ def _serving_findings(status: m.Status, nodes: Sequence[m.NodeInfo]) -> Iterator
     if unreachable := [info for info in present(nodes) if info.route_problem]:
         names, reasons = tuple(map(name_of, unreachable)), dict.fromkeys(info.route_problem for info in unreachable)
         details = f"{'; '.join(reasons)}. {UNREACHABLE_ADVICE}"
-        yield Finding(kind="unreachable", urgent=not serving(nodes), names=names, role=PNODE, details=details)
+        urgent = not serving(nodes)
+        yield Finding(kind="unreachable", urgent=urgent, names=names, count=len(names), role=PNODE, details=details)
     if status.community and not status.nodes:
         yield Finding(kind="no_pnode", urgent=True)
     elif (connected := present(nodes)) and all(info.untrusted for info in connected):

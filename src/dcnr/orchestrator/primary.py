@@ -49,6 +49,7 @@ class PrimaryRole:
             parts.operators.on_standing_changed.append(self._homes.standing_changed)
         if parts.operators is not None and (machines := parts.clients.people.machines) is not None:
             parts.operators.on_judged = lambda: parts.effects.flows.start(machines.exclude_lapsed())
+            parts.operators.on_standing_changed.append(machines.remember_name)
         if (audits := parts.response_audits) is not None and parts.ledger is not None:
             withheld = WithheldFindings(parts.effects, parts.distrust, parts.ledger, audits.publish)
             parts.ledger.on_read, audits.evidence_stored = withheld.ledger_read, self._evidence_stored

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any
 from dcnr.errors import Refused, UnknownName, UsageError
 from dcnr.model.graph import json_bytes
 from dcnr.people import sequential, trainings
+from dcnr.people.actions import Decision, Overtaken
 from dcnr.people.log import Entry, LogState
-from dcnr.people.trainings import ACTIVE, OPENED, Training
+from dcnr.people.trainings import ACTIVE, CANCELED, OPENED, Training
 
 if TYPE_CHECKING:  # `dcnr --help` imports this module.
     from dcnr.session.release import Release
@@ -215,9 +216,11 @@ class Votes(LogState):
         )
         return request.change(**asdict(request))
 
-    def cancel(self, number: int, organizer: str = "") -> Entry | None:
-        """Cancels a training request, or closes the vote that it has opened."""
+    def cancel(self, number: int, organizer: str = "", seen: str = "") -> Decision:
+        """Cancels a training request, or closes the vote that it has opened. ``seen``: the request's outcome as the organizer saw it."""
         training = trainings.find(self.trainings, number)
+        if seen and training.outcome not in (seen, CANCELED):
+            return Overtaken(by="vote_opened" if training.vote else "training_failed")
         return self.close(training.vote, organizer) if training.vote else trainings.cancel(training)
 
     def open(
@@ -255,25 +258,26 @@ class Votes(LogState):
             "unix_s": unix_s,
         }
 
-    def cast(self, number: int, ballot: Ballot) -> Entry | None:
+    def cast(self, number: int, ballot: Ballot) -> Decision:
         vote = self.find(number)
         if vote.ballots.get(ballot.id) == ballot:
             return None
         if ballot.id in vote.ballots:
-            raise Refused(
-                "this ballot has been counted with another pick, which cannot be changed", reason_code="ballot_final"
-            )
+            return Overtaken(by="first_pick")
+        if vote.outcome != OPEN:
+            return Overtaken(by="vote_ended")
         if ballot.pick not in (*SIDES, TIE) or ballot.candidate not in SIDES:
             raise UsageError(f"expected a ballot that picks a, b or tie, found {ballot.pick[:20]!r}")
         if obstacle := vote.obstacle(ballot.person, ballot.question):
             raise obstacle
         return {"do": "ballot", "vote": vote.number, "ballot": asdict(ballot)}
 
-    def close(self, number: int = 0, organizer: str = "") -> Entry | None:
-        """Closes the vote with this number, if it is open; 0 = whichever is."""
-        if self.running is None or number not in (0, self.running.number):
-            return None
-        return {"do": "close", "vote": self.running.number, "by_organizer": organizer}
+    def close(self, number: int = 0, organizer: str = "") -> Decision:
+        """Closes the vote with this number, unless its ballots have decided it; 0 = the newest."""
+        vote = self.find(number)
+        if vote.outcome == OPEN:
+            return {"do": "close", "vote": vote.number, "by_organizer": organizer}
+        return None if vote.outcome == CLOSED else Overtaken(by="vote_decided")
 
     def rows(self) -> Iterator[Entry]:
         for vote in self.all:

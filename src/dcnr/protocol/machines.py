@@ -49,7 +49,7 @@ class ProposeMachine(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListMachines(Message):
-    """Asks for all machines that are known, owned or proposed, with their people. Answered by a :class:`MachineList`."""
+    """Asks for all machines that are known, trusted, owned or proposed, with their people. Answered by a :class:`MachineList`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,6 +62,8 @@ class MachineInfo(Message):
     """Name of the person who owns the machine; '' = nobody does."""
     proposed_to: str = ""
     """Name of the person who has yet to accept the machine."""
+    copy: str = ""
+    """Id of the copy of the store that the machine keeps; '' = it keeps none."""
     seen: str = ""
     """The newest decision about the machine, for :class:`DecideMachine` and :class:`ProposeMachine`."""
 

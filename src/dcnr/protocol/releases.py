@@ -90,6 +90,8 @@ class PromoteSession(Message):
     step: int
     release: str
     """Name of the release."""
+    seen: str = ""
+    """The ``seen`` of the overview on which an organizer acts. If the model was switched since, nothing changes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,6 +117,8 @@ class RollBackModel(Message):
     """Whether to leave the model without a current release and answer with an empty list, instead of refusing. Older orchestrators do."""
     across_models: bool = False
     """Whether the first release of a language model returns to the language model that was current before, not to its own base."""
+    seen: str = ""
+    """The ``seen`` of the overview on which an organizer acts. If the model was switched since, nothing changes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

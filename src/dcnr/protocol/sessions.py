@@ -94,6 +94,8 @@ class SessionInfo(Message):
     """Who may take part in an unfinished session, as a value of :class:`~dcnr.trust.readers.Audience`; '' without a community."""
     left_out: str = ""
     """Which connected PNodes may not read the session, and what would add them, as a sentence; '' = none."""
+    steps_to_replay: int = 0
+    """Number of the steps up to ``step`` that a running session has yet to compute again after a rollback."""
 
     @property
     def shown_model(self) -> str:

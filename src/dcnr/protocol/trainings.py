@@ -25,6 +25,8 @@ class RequestTraining(Message):
     """Random letters and digits, by which a repetition is recognized."""
     home_links: bool = False
     """Whether the session is to have ``--links home``."""
+    seen: str = ""
+    """The ``seen`` of the overview on which an organizer acts. If the model was switched since, nothing changes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +34,8 @@ class CancelTraining(Message):
     """Ends a training request with its session, closes the vote that it has opened, or dismisses its failure."""
 
     training: int
+    seen: str = ""
+    """The request's outcome as the organizer saw it. If it has another one by now, nothing changes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -301,6 +301,18 @@ class CopiedCheckpoint:
     """The release id or the manifest of the weights with which the session began; '' = none."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Switch:
+    """Somebody's decision to promote a release, or to roll it back."""
+
+    action: str
+    """``promote`` or ``rollback``."""
+    release: str
+    organizer: str
+    """Id of the organizer who has decided; '' = a producer has."""
+    unix_s: float
+
+
 class Releases:
     """The releases of a store, as they result from replaying its release log.
 
@@ -311,7 +323,7 @@ class Releases:
 
     ``audited`` has the ``checkpoint`` from which some ``weights`` were copied, and the ``unchecked`` steps of its session.
     ``verified`` clears the steps ``first`` to ``last`` of the checkpoints with these ``manifests``. A ``promote`` may have the
-    ``unchecked`` steps that it accepts.
+    ``unchecked`` steps that it accepts. The entry that completes a :class:`Switch` has ``unix_s`` and ``by_organizer``.
     """
 
     def __init__(self) -> None:
@@ -322,6 +334,10 @@ class Releases:
         self.deleted: set[str] = set()
         self.once_current: set[str] = set()
         """Ids of the releases that have been promoted at any time."""
+        self.rolled_back: set[str] = set()
+        """Ids of the releases that were rolled back, and have not been promoted since."""
+        self.switches: list[Switch] = []
+        """The promotions and rollbacks whose time is known, the oldest first."""
         self.pinned: set[str] = set()
         """Ids of the releases that older versions refuse to delete."""
         self.unchecked: dict[str, list[UncheckedSteps]] = {}
@@ -376,12 +392,23 @@ class Releases:
                     earlier = [one for one in self.promoted.pop(model, []) if one != release]
                     self.promoted[model] = [*earlier, release]
                     self.once_current.add(release)
+                    self.rolled_back.discard(release)
                     if "unchecked" in value:
                         self.accepted[release] = [UncheckedSteps(**steps) for steps in value["unchecked"]]
+                    self._note_switch(value)
                 case "rollback" if self.promoted.get(model, [""])[-1] == release:
                     if rest := self.promoted.pop(model)[:-1]:
                         self.promoted[model] = rest
                     if other := self.model_with(value.get("current", "")):
                         self.promoted[other] = self.promoted.pop(other)
+                    self.rolled_back.add(release)
+                    self._note_switch(value)
         except (ValueError, TypeError, KeyError, AttributeError):
             return  # A later version wrote it.
+
+    def _note_switch(self, entry: Mapping[str, Any]) -> None:
+        if "unix_s" in entry:
+            organizer, unix_s = entry["by_organizer"], float(entry["unix_s"])
+            self.switches.append(
+                Switch(action=entry["do"], release=entry["release"], organizer=organizer, unix_s=unix_s)
+            )

@@ -102,6 +102,11 @@ class WatchedRun:
         return self.info.state not in ENDED_STATES
 
     @property
+    def state(self) -> str:
+        """The session's state. It is still recovering while it computes lost steps again."""
+        return "recovering" if self.info.state == "running" and self.info.steps_to_replay else self.info.state
+
+    @property
     def loaded(self) -> bool:
         """Whether the dashboard has received the session's past events, so that its loss curve is complete."""
         return self.seen >= min(self.info.step, self.info.committed_step) if self.ongoing else self.complete
@@ -152,7 +157,7 @@ class WatchedRun:
 
     def speed(self) -> dict[str, float]:
         """Returns the throughput and the remaining time, or nothing if they are unknown."""
-        if self.info.state != "running" or len(self._done) < 2:
+        if self.state != "running" or len(self._done) < 2:
             return {}
         (first, begun_s, _), (last, ended_s, count) = self._done[0], self._done[-1]
         if ended_s - begun_s < SPEED_SECONDS:
@@ -170,7 +175,8 @@ class WatchedRun:
             "name": info.name or info.shown_model,
             "model": info.shown_model,
             "dataset": info.dataset,
-            "state": info.state,
+            "state": self.state,
+            "steps_to_replay": info.steps_to_replay,
             "step": info.step,
             "steps": info.steps,
             **({"loss": info.loss} if info.step and math.isfinite(info.loss) else {}),

@@ -82,6 +82,7 @@ class DashboardState:
             "flops": sum(row["flops"] for row in machines.values()),
             "sessions": status.sessions_running,
             "tokens_per_s": sum(row.get("per_s", 0) for row in sessions.values() if row["unit"] == "tokens"),
+            "examples_per_s": sum(row.get("per_s", 0) for row in sessions.values() if row["unit"] == "rows"),
         }
         return {
             "unix_s": status.unix_s,

@@ -1,4 +1,4 @@
-"""Answers the requests that change a person in the directory, and lists who has made which change."""
+"""Answers the requests that change a person in the directory."""
 
 from __future__ import annotations
 
@@ -21,8 +21,6 @@ from dcnr.people.votes import Votes
 from dcnr.protocol import messages as m
 
 _ORGANIZERS_ACTIONS = "confirm", "unconfirm", "renew", "remove"
-_PAGE = 100
-"""Changes in one reply."""
 
 
 @dataclass(eq=False, repr=False)
@@ -123,25 +121,3 @@ class PeopleChanges:
             actor, lambda directory: organizers.appoint(directory, message.name, organizer=message.organizer)
         )
         return self.directory.state.find(message.name)
-
-    async def history(self, before: int) -> dict[str, Any]:
-        """Returns a page of the changes, the newest first. ``by`` is ``None`` for a producer or governor."""
-        directory = await self.directory.fresh()
-
-        def name(id: str) -> str:
-            person = directory.people.get(id) or directory.removed.get(id)
-            return "" if person is None else person.name
-
-        end = min(before - 1, len(directory.changes)) if before > 0 else len(directory.changes)
-        begin = max(end - _PAGE, 0)
-        changes = [
-            {
-                "number": number,
-                "action": change.action,
-                "name": name(change.person),
-                "by": name(change.organizer) if change.organizer else None,
-                "unix_s": change.unix_s,
-            }
-            for number, change in enumerate(directory.changes[begin:end], begin + 1)
-        ]
-        return {"changes": changes[::-1], "more": begin > 0, "organizers": directory.organizer_names()}

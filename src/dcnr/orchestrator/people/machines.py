@@ -11,11 +11,12 @@ from typing import Any
 from dcnr.errors import Unavailable, UnknownName
 from dcnr.flow import Flow
 from dcnr.ids import PeerId
+from dcnr.machine import StoreHint
 from dcnr.membership.community import Community
 from dcnr.membership.identity import is_peer_id
 from dcnr.membership.invite import invite_id
 from dcnr.membership.names import invented, readable
-from dcnr.orchestrator.community.admissions import Admissions, StoreCopy
+from dcnr.orchestrator.community.admissions import Admissions, StoreCopy, is_invite_id
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.people import machines
@@ -27,6 +28,7 @@ from dcnr.trust.readers import GUEST
 
 _LENDING_VALID_S = 7 * 86400
 """Time for which a member's command admits her machine: enough to get to it, and to install DCNR there."""
+_NAMES = "machine-names/"
 
 
 @dataclass(eq=False, repr=False)
@@ -55,6 +57,20 @@ class Machines:
 
     def owned(self) -> set[tuple[str, str]]:
         return {(peer, owner) for peer in self.directory.state.machines if (owner := self.owner_of(PeerId(peer)))}
+
+    # --- names ----------------------------------------------------------------------------------------------
+
+    def remember_name(self, peer: PeerId) -> None:
+        """Stores the name that was chosen for a trusted machine or a member's, so that people can be told which one is off."""
+        node = self.effects.nodes[peer]
+        if (node.operator or node.person) and (name := readable(node.capabilities.name)):
+            self.effects.out.append(StoreHint(key=_NAMES + peer, data=name.encode()))
+
+    async def _name(self, peer: PeerId) -> str:
+        if (node := self.effects.nodes.get(peer)) is not None:
+            return readable(node.capabilities.name) or invented(peer)
+        stored = await self.effects.read(_NAMES + peer) or b""
+        return readable(stored.decode(errors="replace")) or invented(peer)
 
     # --- rights that end with others ------------------------------------------------------------------------
 
@@ -155,7 +171,18 @@ class Machines:
 
     async def _all(self) -> m.MachineList:
         directory = await self.directory.fresh()
-        return m.MachineList(machines=await self._described([*self.effects.nodes, *map(PeerId, directory.machines)]))
+        infos = await self._described([*self.effects.nodes, *map(PeerId, directory.machines), *await self._certified()])
+        copies = {copy.machine: copy.peer for copy in await self.admissions.copies()}
+        return m.MachineList(machines=tuple(replace(info, copy=copies.get(info.machine, "")) for info in infos))
+
+    async def _certified(self) -> list[PeerId]:
+        """Returns the machines that are trusted, by their own id or by their invite, also those that are off."""
+        rights, peers = self.admissions.rights, list[PeerId]()
+        for standing in () if rights is None else rights.machines:
+            if standing.reader.trusted:
+                subject = standing.subject
+                peers += await self.admissions.joined_by(subject) if is_invite_id(subject) else [PeerId(subject)]
+        return peers
 
     async def _described(self, peers: Iterable[PeerId]) -> tuple[m.MachineInfo, ...]:
         """Describes those of the machines that are admitted."""
@@ -171,7 +198,7 @@ class Machines:
             node = self.effects.nodes.get(peer)
             info = m.MachineInfo(
                 machine=peer,
-                name=readable("" if node is None else node.capabilities.name) or invented(peer),
+                name=await self._name(peer),
                 connected=node is not None and node.usable,
                 trusted=(self.community.reader(peer, invite) or GUEST).trusted,
                 owner=name_of(machines.owner_of(directory, peer)),

@@ -8,6 +8,8 @@ from dcnr.errors import Refused
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog
+from dcnr.people.actions import Decision
+from dcnr.people.switching import Order
 from dcnr.people.votes import OPEN, WON, Votes
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release, Releases
@@ -16,9 +18,9 @@ from dcnr.session.release import Release, Releases
 class Promoter(Protocol):
     """What organizers' requests need of :class:`~dcnr.orchestrator.requests.releases.promotion.Promotion`."""
 
-    async def promote(self, release: Release, *, only_winner: bool = False) -> m.ReleaseProgress: ...
+    async def switch_to(self, release: Release, order: Order) -> Decision: ...
 
-    async def roll_back(self, message: m.RollBackModel) -> m.ReleaseList: ...
+    async def switch_back(self, message: m.RollBackModel, order: Order) -> Decision: ...
 
     def previous(self, votes: Votes) -> Release | None: ...
 

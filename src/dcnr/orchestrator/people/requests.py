@@ -29,6 +29,7 @@ from dcnr.orchestrator.people.erasure import Erasure
 from dcnr.orchestrator.people.erasure_plans import ErasurePlans
 from dcnr.orchestrator.people.gateways import announcement, link_url, server_urls
 from dcnr.orchestrator.people.join_links import JoinLinks
+from dcnr.orchestrator.people.logbook import logbook_page
 from dcnr.orchestrator.people.machines import Machines
 from dcnr.orchestrator.people.moderation import Moderation
 from dcnr.orchestrator.people.promotion import Promoter, PromotionRule
@@ -151,7 +152,7 @@ class People:
                 return await self._list([await self._changes.set_organizer(message, actor)])
             case m.ListPeopleChanges(key=key, before=before):
                 await self._confirmed(key)
-                return await self._changes.history(before)
+                return await logbook_page(self.directory.state, self._releases, before)
             case m.ListPeople():
                 return await self._list(list((await self.directory.fresh()).people.values()))
             case m.ListPersonalKeys(reader=reader, position=position):

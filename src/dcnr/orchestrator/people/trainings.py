@@ -7,29 +7,29 @@ from itertools import count
 from typing import Any
 
 from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
-from dcnr.orchestrator.community.rules import reads, trusts
+from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.promotion import Promoter
+from dcnr.orchestrator.people.time_left import TimeLeft
 from dcnr.orchestrator.people.training_examples import estimated_size, has_retracted, unvoted
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.people import trainings
+from dcnr.people.actions import Decision, Overtaken, outcome_of
 from dcnr.people.log import Entry
 from dcnr.people.organizers import Actor
+from dcnr.people.switching import SWITCHED, Order, seen_of, unneeded_rollback
 from dcnr.people.trainings import ACTIVE, CANCELED, NONCE_PREFIX, SESSION_SUFFIX, Training
 from dcnr.people.votes import QUOTA, WON, Votes
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
 from dcnr.training.recipe import HOME_LINKS
 from dcnr.trust.expiry import NO_TRUSTED_PNODE
-from dcnr.trust.readers import COMMUNITY_DATA
 
-PREPARING, TRAINING, OPENING = "preparing", "training", "opening"
+PREPARING, TRAINING, RECOVERING, OPENING = "preparing", "training", "recovering", "opening"
 _ID_CHARACTERS = 64
-_TIMED_STEPS = 3
-"""Steps between two looks at a session from which its speed is known well enough."""
 
 
 class Trainings:
@@ -38,23 +38,22 @@ class Trainings:
     def __init__(self, effects: Effects, voting: Voting, sessions: Sessions, promotion: Promoter) -> None:
         self._effects, self._voting, self._sessions, self._promotion = effects, voting, sessions, promotion
         self._votes, self._releases = voting.votes, voting.releases
-        self._timed: tuple[str, int, float] | None = None
-        """The session that was last seen running, with the step and the time at which it first was."""
+        self._time_left = TimeLeft()
 
     async def answer(self, message: m.Message, actor: Actor) -> dict[str, Any]:
         match message:
             case m.GetTraining():
                 return await self._describe(message)
             case m.RequestTraining():
-                await self._request(message, actor)
-            case m.CancelTraining(training=number):
-                await self._votes.commit(lambda votes: votes.cancel(number, actor.organizer))
+                return await self._request(message, actor)
+            case m.CancelTraining(training=number, seen=seen):
+                return await self._votes.act(lambda votes: votes.cancel(number, actor.organizer, seen))
             case m.ReportTraining():
                 await self._votes.commit(lambda votes: _reported(votes, message))
             case m.PromoteSession():
-                await self._promote(message)
-            case m.RollBackModel(release=id):
-                await self._roll_back(id)
+                return outcome_of(await self._promote(message, actor))
+            case m.RollBackModel():
+                return outcome_of(await self._roll_back(message, actor))
         return {}
 
     # --- what the server has to do, from memory -------------------------------------------------------------
@@ -96,21 +95,25 @@ class Trainings:
 
     # --- a new request --------------------------------------------------------------------------------------
 
-    async def _request(self, message: m.RequestTraining, actor: Actor) -> None:
+    async def _request(self, message: m.RequestTraining, actor: Actor) -> dict[str, Any]:
         id, home_links = message.id, message.home_links
         if not (id.isascii() and id.isalnum() and len(id) <= _ID_CHARACTERS):
             raise UsageError(f"expected an id of 1 to {_ID_CHARACTERS} letters and digits")
         obstacle = await self._obstacle(home_links=home_links)
 
-        def decide(votes: Votes) -> Entry | None:
+        def decide(votes: Votes) -> Decision:
             if any(training.id == id for training in votes.trainings):
                 return None
+            if votes.training is not None:
+                return Overtaken(by="training_started")
+            if Order(seen=message.seen).is_overtaken(self._releases.state):
+                return SWITCHED
             if obstacle is not None:
                 raise obstacle
             base = self._releases.find(CURRENT).id
             return votes.train(id, self._free_name(votes), base, actor.organizer, self._effects.unix_s(), home_links)
 
-        await self._votes.commit(decide)
+        return await self._votes.act(decide)
 
     async def _obstacle(self, *, home_links: bool = False) -> DCNRError | None:
         """Why no training can start; ``None`` = one can."""
@@ -184,11 +187,16 @@ class Trainings:
             reason_code = "training_failed" if owner.status == Phase.FAILED else "training_stopped"
             return await self._fail(training, owner.reason or f"session {owner.id} is {owner.status}", reason_code)
         step, steps = max(owner.done_step(), owner.state.newest().step), owner.recipe.steps
-        progress = {"phase": TRAINING, "step": step, "steps": steps, "left_s": self._left_s(owner, step)}
+        progress = {"phase": TRAINING, "step": step, "steps": steps, "left_s": None}
         if owner.status == Phase.FINISHED:
             return progress | {"phase": OPENING, "waits": "" if self._votes.state.running is None else "vote"}
         if owner.status in (Phase.WAITING, Phase.SUSPENDED):
             return progress | {"waits": owner.status, "waits_reason": owner.reason}
+        if step and (owner.status != Phase.RUNNING or owner.steps_to_replay()):
+            progress["phase"] = RECOVERING
+        elif step:  # The first step includes loading the model.
+            placement = owner.id, owner.state.instance
+            progress["left_s"] = self._time_left.estimate(placement, step, steps, self._effects.now)
         return progress | ({"waits": "store", "waits_reason": full} if (full := owner.checkpoints.full) else {})
 
     async def _fail(self, training: Training, reason: str, reason_code: str) -> dict[str, Any]:
@@ -196,17 +204,6 @@ class Trainings:
             lambda votes: trainings.fail(votes.trainings[training.number - 1], reason_code, reason)
         )
         return {}
-
-    def _left_s(self, owner: Owner, step: int) -> float | None:
-        """Extrapolates the session's speed since it was first seen running; ``None`` = that is not known yet."""
-        now = self._effects.now
-        if owner.status != Phase.RUNNING or not step:
-            self._timed = None
-            return None
-        if self._timed is None or self._timed[0] != owner.id:
-            self._timed = owner.id, step, now
-        _, first, begun = self._timed
-        return (owner.recipe.steps - step) * (now - begun) / (step - first) if step - first >= _TIMED_STEPS else None
 
     async def _overview(self, votes: Votes) -> dict[str, Any]:
         obstacle, releases = await self._obstacle(), self._releases
@@ -217,33 +214,34 @@ class Trainings:
         winner = releases.named(wins[-1].candidate) if wins else None
         shown = {"current": current, "previous": previous, "winner": winner}
         return {name: release and {"id": release.id, "name": release.name} for name, release in shown.items()} | {
+            "seen": seen_of(releases.state),
             "winner_is_new": winner is not None and not releases.was_current(winner.id),
             "examples": asdict(examples),
             "retracted": bool(votes.all) and has_retracted(submissions, votes.all[-1].dataset),
-            "machines": sum(
-                node.usable and not node.leaving and reads(self._effects, node, COMMUNITY_DATA)
-                for node in self._effects.nodes.values()
-            ),
             "obstacle": obstacle and {"reason": obstacle.reason_code, "message": str(obstacle)},
             "vote": await self._voting.tally(0, "", ballots=False) if votes.all else None,
         }
 
     # --- the current release --------------------------------------------------------------------------------
 
-    async def _promote(self, message: m.PromoteSession) -> None:
+    async def _promote(self, message: m.PromoteSession, actor: Actor) -> Decision:
         if message.session:
             raise Refused("an organizer only promotes the winner of a vote", reason_code="not_a_winner")
         await self._releases.fresh()
-        await self._promotion.promote(self._releases.find(message.release), only_winner=True)
+        order = Order(organizer=actor.organizer, seen=message.seen)
+        return await self._promotion.switch_to(self._releases.find(message.release), order)
 
-    async def _roll_back(self, id: str) -> None:
+    async def _roll_back(self, message: m.RollBackModel, actor: Actor) -> Decision:
         """Rolls back from the release that the organizer saw as the current one. After that, a repetition does nothing."""
         await self._releases.fresh()
-        if id == self._releases.state.current:
-            model = self._releases.find(id).network_name
-            await self._promotion.roll_back(m.RollBackModel(model=model, release=id, across_models=True))
-        elif not self._releases.was_current(id):
+        id, state = message.release, self._releases.state
+        if not self._releases.was_current(id):
             raise UnknownName(f"release {id[:12]!r} has never been the current one")
+        if id != state.current:
+            return unneeded_rollback(state, id)
+        rollback = m.RollBackModel(model=self._releases.find(id).network_name, release=id, across_models=True)
+        order = Order(organizer=actor.organizer, seen=message.seen or seen_of(state))
+        return await self._promotion.switch_back(rollback, order)
 
 
 def _reported(votes: Votes, message: m.ReportTraining) -> Entry | None:

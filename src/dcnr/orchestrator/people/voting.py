@@ -14,6 +14,7 @@ from dcnr.orchestrator.releases import StoredReleases
 from dcnr.people.directory import OWNER, Directory
 from dcnr.people.examples import RatedExample
 from dcnr.people.submission import APPROVED
+from dcnr.people.switching import fate
 from dcnr.people.votes import Ballot, Vote, Votes
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
@@ -63,8 +64,9 @@ class Voting:
         return {} if vote is None else self._tally(vote, "")
 
     async def close(self, number: int = 0, organizer: str = "") -> dict[str, Any]:
-        await self.releases.fresh()
-        return self._tally((await self.votes.commit(lambda votes: votes.close(number, organizer))).find(number), "")
+        """Closes a vote. An organizer gets the action's outcome, and a command the tally."""
+        outcome = await self.votes.act(lambda votes: votes.close(number, organizer))
+        return outcome if organizer else await self.tally(number, "", ballots=False)
 
     async def tally(self, number: int, person: str, *, ballots: bool) -> dict[str, Any]:
         await self.releases.fresh()
@@ -91,6 +93,7 @@ class Voting:
             "closed_by_organizer": bool(vote.closed_by),
             "promoted": self.releases.was_current(vote.candidate),
             "outdated": present is None or present.id not in names,
+            "fate": fate(vote, self.releases.state),
             **({"own": own} if person else {}),
         }
 
@@ -149,6 +152,6 @@ class Voting:
         )
         if barred := self._barred((await self.votes.fresh()).find(message.vote), person):
             raise barred
-        vote = (await self.votes.commit(lambda votes: votes.cast(message.vote, ballot))).find(message.vote)
+        outcome = await self.votes.act(lambda votes: votes.cast(message.vote, ballot))
         await self.releases.fresh()
-        return self._tally(vote, person)
+        return outcome | {"tally": self._tally(self.votes.state.find(message.vote), person)}

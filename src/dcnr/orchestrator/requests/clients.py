@@ -170,6 +170,7 @@ class Clients:
             # For a followed session the log only says which commits exist.
             step=max(owner.done_step(), state.newest().step),
             steps=owner.recipe.steps,
+            steps_to_replay=owner.steps_to_replay(),
             loss=owner.history.steps[-1].loss if owner.history.steps else float("nan"),
             committed_step=state.newest().step,
             epoch=owner.epoch,

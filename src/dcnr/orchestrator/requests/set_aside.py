@@ -225,9 +225,10 @@ class StoredSetAside:
             raise UnknownName("its vote is unknown: accept that first")
         elif decision["do"] == "ballot":
             ballot = Ballot(**{name: str(value) for name, value in decision["ballot"].items()})
-            await log.commit(lambda votes: votes.cast(vote.number, ballot))
+            if "by" in await log.act(lambda votes: votes.cast(vote.number, ballot)):
+                raise Refused("its vote has ended, or it has been counted with another pick")
         else:
-            await log.commit(lambda votes: votes.close() if votes.running is vote else None)
+            await log.act(lambda votes: votes.close(vote.number))
 
     async def _accept_in_releases(self, request: int, decision: Entry) -> None:
         releases, requests = self._clients.releases, self._clients.release_requests

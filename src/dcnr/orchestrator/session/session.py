@@ -186,6 +186,10 @@ class Session(ABC):
         """The newest step that was reported to clients as done."""
         return self.history.done_step
 
+    def steps_to_replay(self) -> int:
+        """Number of the steps that were reported as done, and that the present placement has yet to compute again."""
+        return 0 if self.steps is None else max(self.done_step() - self.steps.done_step, 0)
+
     def emit(self, event: events.SessionEvent) -> None:
         self.effects.emit(event.kind, self.id, event.data())
 

@@ -298,8 +298,8 @@ export default {
     de: "Eigene Beiträge kannst du nicht prüfen. Überlass das den anderen.",
   },
   "failure.vote_closed": {
-    en: "This vote has ended. Reload the page to see its result.",
-    de: "Diese Abstimmung ist beendet. Lade die Seite neu, um das Ergebnis zu sehen.",
+    en: "This vote has ended, and takes no more ballots.",
+    de: "Diese Abstimmung ist beendet und nimmt keine Stimmen mehr an.",
   },
   "failure.not_in_electorate": {
     en: "Only those who could vote when this vote was opened can take part. Wait for the next one.",
@@ -324,10 +324,6 @@ export default {
   "failure.pair_lost": {
     en: "The server that had these two answers is off, so your pick may not have been counted. Ask again.",
     de: "Der Server mit diesen beiden Antworten ist aus, deine Wahl wurde vielleicht nicht gezählt. Frag noch einmal.",
-  },
-  "failure.ballot_final": {
-    en: "Your first pick has been counted, and cannot be changed. Go on with another question.",
-    de: "Deine erste Wahl wurde schon gezählt und lässt sich nicht ändern. Mach mit einer anderen Frage weiter.",
   },
   "failure.unconfirmed": {
     en: "You can do this once you are confirmed. Tell an organizer under which name you joined.",

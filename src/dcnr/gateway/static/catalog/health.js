@@ -21,6 +21,7 @@ export default {
   },
   "health.copy_current": { en: "Up to date.", de: "Auf dem neuesten Stand." },
   "health.copy_age": { en: "Last complete {age}.", de: "Zuletzt {age} vollständig." },
+  "health.copy_incomplete": { en: "It is not complete.", de: "Sie ist nicht vollständig." },
   "health.copy_unknown": {
     en: "Its age is unknown: its machine is off, or still copying.",
     de: "Ihr Alter ist unbekannt: Der Rechner ist aus oder kopiert noch.",
@@ -36,6 +37,8 @@ export default {
   },
   "health.machines": { en: "Machines", de: "Rechner" },
   "health.server": { en: "Server", de: "Server" },
+  "health.off": { en: "Off, or without a connection", de: "Aus oder ohne Verbindung" },
+  "health.paused": { en: "Paused by its owner, or by a limit", de: "Pausiert, von Hand oder durch ein Limit" },
   "health.disk": { en: "Disk: {free} of {size} free", de: "Speicherplatz: {free} von {size} frei" },
   "health.limit": { en: "Uses {used} of the {limit} that its owner allows", de: "Belegt {used} von erlaubten {limit}" },
   "health.disk_unknown": { en: "Disk: unknown", de: "Speicherplatz: unbekannt" },
@@ -44,17 +47,43 @@ export default {
   "health.version_older": { en: "Version {version}, which is an older one", de: "Version {version}, eine ältere" },
   "health.older": { en: "An older version", de: "Eine ältere Version" },
 
+  "health.switch_on": {
+    en: {
+      one: "Have {names} switched on, connected and not paused.",
+      other: "Have one of these switched on, connected and not paused: {names}.",
+    },
+    de: {
+      one: "Sorge dafür, dass {names} an, verbunden und nicht pausiert ist.",
+      other: "Sorge dafür, dass einer dieser Rechner an, verbunden und nicht pausiert ist: {names}.",
+    },
+  },
+  "health.need_trusted": {
+    en: "Ask whoever runs the server to add a trusted machine, or to renew the trust in one.",
+    de: "Bitte die Serververwaltung, einen vertrauenswürdigen Rechner hinzuzufügen oder das Vertrauen zu erneuern.",
+  },
+  "health.need_memory": {
+    en: "Ask the volunteers to lend more memory or another computer, or show the details to whoever runs the server.",
+    de:
+      "Bitte die Freiwilligen um mehr Arbeitsspeicher oder einen weiteren Rechner, oder zeig die Details der " +
+      "Serververwaltung.",
+  },
+  "health.need_copy": {
+    en: "Have the machine with the second copy switched on. If it is on, tell whoever runs the server.",
+    de: "Lass den Rechner mit der zweiten Kopie einschalten. Ist er an, sag der Serververwaltung Bescheid.",
+  },
+  "health.tell_server": { en: "Tell whoever runs the server.", de: "Sag der Serververwaltung Bescheid." },
+
   "health.no_copy": {
-    en: "There is no second copy: if the server is lost, everything is. Tell whoever runs the server.",
-    de: "Es gibt keine zweite Kopie: Geht der Server verloren, ist alles weg. Sag der Serververwaltung Bescheid.",
+    en: "There is no second copy: if the server is lost, everything is.",
+    de: "Es gibt keine zweite Kopie: Geht der Server verloren, ist alles weg.",
   },
   "health.first_copy": {
     en: "The second copy is still being made. Keep its machine on.",
     de: "Die zweite Kopie wird noch erstellt. Ihr Rechner muss anbleiben.",
   },
   "health.uncopied": {
-    en: "Changes since {time} are only on the server. Have the machine with the second copy turned on.",
-    de: "Änderungen seit {time} liegen nur auf dem Server. Lass den Rechner mit der zweiten Kopie einschalten.",
+    en: "Changes since {time} are only on the server.",
+    de: "Änderungen seit {time} liegen nur auf dem Server.",
   },
   "health.catching_up": {
     en: "The second copy is catching up with the newest changes. Keep its machine on.",
@@ -65,8 +94,8 @@ export default {
     de: "Kein zweiter Rechner springt ein, wenn der Server aus ist. Sag der Serververwaltung Bescheid.",
   },
   "health.copy_old": {
-    en: "A second copy has got nothing since {time} or earlier. Have its machine turned on.",
-    de: "Eine zweite Kopie hat mindestens seit {time} nichts mehr erhalten. Lass ihren Rechner einschalten.",
+    en: "A second copy has got nothing since {time} or earlier.",
+    de: "Eine zweite Kopie hat mindestens seit {time} nichts mehr erhalten.",
   },
   "health.copy_failing": {
     en: "A second copy is incomplete. If that lasts, tell whoever runs the server.",
@@ -91,46 +120,50 @@ export default {
     de: "Der zweite Server der Community ist aus, deshalb hängt alles an diesem. Sag der Serververwaltung Bescheid.",
   },
   "health.barred": {
-    en: "Results of {names} have failed a check, so others do that work for now. Tell whoever runs the server.",
+    en: "Results of {names} have failed a check, so they are not used for now. Tell whoever runs the server.",
     de:
-      "Ergebnisse von {names} haben eine Prüfung nicht bestanden, deshalb übernehmen vorerst andere. Sag der " +
+      "Ergebnisse von {names} haben eine Prüfung nicht bestanden und werden vorerst nicht verwendet. Sag der " +
       "Serververwaltung Bescheid.",
   },
   "health.unreachable": {
-    en: "{names} is on, but questions do not reach it. Ask its owner to check the router and the firewall.",
-    de:
-      "{names} ist an, aber Fragen kommen dort nicht an. Bitte die Person, der er gehört, Router und Firewall zu " +
-      "prüfen.",
+    en: {
+      one: "{names} is on, but questions do not reach it. Ask its owner to check the router and the firewall.",
+      other: "{names} are on, but questions do not reach them. Ask their owners to check router and firewall.",
+    },
+    de: {
+      one:
+        "{names} ist an, aber Fragen kommen dort nicht an. Bitte die Person, der er gehört, Router und Firewall zu " +
+        "prüfen.",
+      other:
+        "{names} sind an, aber Fragen kommen dort nicht an. Bitte die Personen, denen sie gehören, Router und " +
+        "Firewall zu prüfen.",
+    },
   },
   "health.none_reachable": {
-    en:
-      "Nobody gets answers: {names} is on, but questions do not reach it. Ask its owner to check the router and " +
-      "the firewall.",
+    en: "Nobody gets answers: questions do not reach {names}. Ask the owner to check the router and the firewall.",
     de:
-      "Niemand bekommt Antworten: {names} ist an, aber Fragen kommen dort nicht an. Bitte die Person, der er " +
-      "gehört, Router und Firewall zu prüfen.",
+      "Niemand bekommt Antworten: Fragen kommen bei {names} nicht an. Bitte die zuständige Person, Router und " +
+      "Firewall zu prüfen.",
   },
   "health.no_machine": {
-    en: "No machine that runs the model is on, so nobody gets answers. Have one turned on.",
-    de: "Kein Rechner für das Modell ist an, deshalb bekommt niemand Antworten. Lass einen einschalten.",
+    en: "Nobody gets answers: no machine that runs the model is on.",
+    de: "Niemand bekommt Antworten: Kein Rechner für das Modell ist an.",
   },
   "health.no_trusted": {
-    en: "No trusted machine is on, so nobody gets answers and nothing is trained. Have one turned on.",
-    de:
-      "Kein vertrauenswürdiger Rechner ist an, deshalb bekommt niemand Antworten, und nichts wird trainiert. " +
-      "Lass einen einschalten.",
+    en: "Nobody gets answers, and nothing is trained: no trusted machine is on.",
+    de: "Niemand bekommt Antworten, und nichts wird trainiert: Kein vertrauenswürdiger Rechner ist an.",
+  },
+  "health.none_serving": {
+    en: "Nobody gets answers: none of the machines that are on can run the model at the moment.",
+    de: "Niemand bekommt Antworten: Keiner der eingeschalteten Rechner kann das Modell gerade ausführen.",
   },
   "health.serving_limited": {
-    en:
-      "Some questions wait or fail, because no suitable machine is free. Have another one turned on, or tell " +
-      "whoever runs the server.",
-    de:
-      "Manche Fragen warten oder scheitern, weil kein passender Rechner frei ist. Lass einen weiteren einschalten" +
-      " oder sag der Serververwaltung Bescheid.",
+    en: "Some questions wait or fail, because no suitable machine is free.",
+    de: "Manche Fragen warten oder scheitern, weil kein passender Rechner frei ist.",
   },
   "health.unaudited": {
-    en: "No trusted machine checks the answers of the others. Have one turned on.",
-    de: "Kein vertrauenswürdiger Rechner prüft die Antworten der anderen. Lass einen einschalten.",
+    en: "No trusted machine checks the answers of the others.",
+    de: "Kein vertrauenswürdiger Rechner prüft die Antworten der anderen.",
   },
   "health.home": {
     en: "{names} has no disk space for more work. Ask its owner to free or allow more.",
@@ -175,10 +208,12 @@ export default {
       "das nicht reicht, bitte die Serververwaltung, Platz zu schaffen.",
   },
   "health.disk_server": {
-    en: "The server has only {free} free. When its disk is full, nothing can be saved. Try “Free space”.",
+    en:
+      "The server has only {free} free. When its disk is full, nothing can be saved. Try “Free space”. If that is " +
+      "not enough, ask whoever runs the server to make room.",
     de:
       "Auf dem Server sind nur noch {free} frei. Ist er voll, lässt sich nichts mehr speichern. Versuche „Platz " +
-      "freigeben“.",
+      "freigeben“. Wenn das nicht reicht, bitte die Serververwaltung, Platz zu schaffen.",
   },
   "health.disk_copy": {
     en: "The machine with the second copy has only {free} free. Try “Free space”, or ask its owner.",

@@ -68,10 +68,15 @@ export default {
   "training.running": { en: "Training", de: "Training" },
   "training.preparing": { en: "Preparing the examples", de: "Die Beispiele werden vorbereitet" },
   "training.training": { en: "The model is learning", de: "Das Modell lernt" },
+  "training.recovering": {
+    en: "The training was interrupted, and is catching up by itself",
+    de: "Das Training wurde unterbrochen und holt das von selbst auf",
+  },
   "training.opening": { en: "Opening the vote", de: "Die Abstimmung wird eröffnet" },
   "training.progress": { en: "Progress", de: "Fortschritt" },
   "training.steps": { en: "{step} of {steps} steps", de: "{step} von {steps} Schritten" },
   "training.left": { en: "Time left", de: "Restzeit" },
+  "training.measuring": { en: "Known after a few more steps", de: "Steht nach einigen weiteren Schritten fest" },
   "training.running_help": {
     en: "You can close this page. The vote opens by itself.",
     de: "Du kannst diese Seite schließen. Die Abstimmung beginnt von selbst.",
@@ -105,12 +110,8 @@ export default {
   "training.cancel": { en: "Stop the training", de: "Training stoppen" },
   "training.cancel_title": { en: "Stop the training?", de: "Training stoppen?" },
   "training.cancel_help": {
-    en:
-      "What it has learned is not used, and the examples stay. If its vote has opened meanwhile, that ends " +
-      "without a winner.",
-    de:
-      "Das Gelernte wird nicht verwendet, die Beispiele bleiben. Hat die Abstimmung inzwischen begonnen, " +
-      "endet sie ohne Sieger.",
+    en: "What it has learned is not used, and the examples stay.",
+    de: "Das Gelernte wird nicht verwendet, die Beispiele bleiben.",
   },
   "training.vote": { en: "Vote on {candidate}", de: "Abstimmung über {candidate}" },
   "training.to_vote": { en: "See the vote", de: "Zur Abstimmung" },
@@ -146,6 +147,33 @@ export default {
   "training.roll_back_help": {
     en: "{name} stops answering. It is not deleted.",
     de: "{name} antwortet dann nicht mehr, wird aber nicht gelöscht.",
+  },
+  "changes.promote": { en: "{by} switched to the model {name}.", de: "{by} hat zum Modell {name} gewechselt." },
+  "changes.rollback": { en: "{by} took back the model {name}.", de: "{by} hat das Modell {name} zurückgenommen." },
+  "training.speed": { en: "Speed", de: "Tempo" },
+  "training.speed_unknown": { en: "not known yet", de: "noch unbekannt" },
+  "training.examples_per_s": { en: "Examples per second", de: "Beispiele pro Sekunde" },
+  "failure.overtaken_model_switched": {
+    en: "Somebody has switched the model meanwhile, so nothing was done. Check which one is current, and decide again.",
+    de:
+      "Inzwischen hat jemand das Modell gewechselt, deshalb ist nichts geschehen. Sieh nach, welches aktuell ist, " +
+      "und entscheide neu.",
+  },
+  "failure.overtaken_training_started": {
+    en: "Somebody has started a training meanwhile, so no second one was started.",
+    de: "Inzwischen hat jemand ein Training gestartet, deshalb wurde kein zweites begonnen.",
+  },
+  "failure.overtaken_vote_opened": {
+    en: "The training has finished meanwhile, and its vote has begun. Nothing was stopped.",
+    de: "Das Training ist inzwischen fertig, und seine Abstimmung hat begonnen. Nichts wurde gestoppt.",
+  },
+  "failure.overtaken_training_failed": {
+    en: "The training has failed meanwhile, so there was nothing to stop.",
+    de: "Das Training ist inzwischen fehlgeschlagen, deshalb gab es nichts zu stoppen.",
+  },
+  "failure.overtaken_vote_decided": {
+    en: "The ballots have decided this vote meanwhile, and its result stands.",
+    de: "Die Stimmen haben diese Abstimmung inzwischen entschieden, und das Ergebnis gilt.",
   },
   "failure.training_active": {
     en: "A training is running already. Wait for it, or stop it.",

@@ -101,6 +101,14 @@ export default {
       "das aktuelle Modell am Stil erkennst: Beurteile nur die Antworten. Nur vertrauenswürdige Rechner " +
       "erhalten deine Frage.",
   },
+  "failure.overtaken_vote_ended": {
+    en: "This vote has ended meanwhile, so your pick was not counted.",
+    de: "Diese Abstimmung ist inzwischen beendet, deine Wahl wurde deshalb nicht gezählt.",
+  },
+  "failure.overtaken_first_pick": {
+    en: "Your first pick has been counted, and cannot be changed.",
+    de: "Deine erste Wahl wurde schon gezählt und lässt sich nicht ändern.",
+  },
   "vote.none": { en: "There has been no vote yet.", de: "Es gab noch keine Abstimmung." },
 
   "tally.to_win": {
@@ -140,6 +148,16 @@ export default {
   "tally.not_promoted": {
     en: "It becomes the current model when it is promoted.",
     de: "Er wird zum aktuellen Modell, sobald er freigegeben ist.",
+  },
+  "tally.promoted": { en: "It is the current model now.", de: "Er ist jetzt das aktuelle Modell." },
+  "tally.replaced": {
+    en: "It became the current model, and another one has replaced it since.",
+    de: "Er wurde zum aktuellen Modell und ist inzwischen von einem anderen abgelöst.",
+  },
+  "tally.rolled_back": { en: "Taken back", de: "Zurückgenommen" },
+  "tally.rolled_back_help": {
+    en: "The candidate won and became the current model. It was then taken back, and does not answer any more.",
+    de: "Der Kandidat gewann und wurde zum aktuellen Modell. Dann wurde er zurückgenommen und antwortet nicht mehr.",
   },
   "tally.open": { en: "Open", de: "Läuft" },
   "tally.won": { en: "The candidate has won", de: "Der Kandidat hat gewonnen" },

@@ -1,11 +1,12 @@
-// Shows every confirmed member who the organizers are, and who has confirmed, renewed and removed whom.
+// Shows every confirmed member who the organizers are, and who has confirmed, renewed and removed whom or switched the model.
 
 import { Failure } from "../failures.js";
-import { send, useAction } from "../live.js";
+import { send } from "../live.js";
 import { Card, Empty } from "../parts.js";
 import { rich, t } from "../texts.js";
-import { html, useEffect, useState } from "../vendor/htm-preact.js";
+import { html, useState } from "../vendor/htm-preact.js";
 import { dayAndTime } from "../words.js";
+import { useLoaded } from "./organize/parts.js";
 
 const SENTENCES = {
   add: "changes.add",
@@ -15,6 +16,8 @@ const SENTENCES = {
   erase: "changes.erase",
   appoint: "changes.appoint",
   dismiss: "changes.dismiss",
+  promote: "changes.promote",
+  rollback: "changes.rollback",
 };
 
 // An erased person has no name.
@@ -32,14 +35,19 @@ function Change({ action, name, by, unix_s }) {
     </li>`;
 }
 
+// Returns the newest `pages` of the logbook as one.
+async function newest(pages) {
+  let list = { changes: [], more: true };
+  for (let count = 0; count < pages && list.more; count++) {
+    const page = await send(`api/v1/people/changes?before=${list.changes.at(-1)?.number ?? 0}`);
+    list = { ...page, changes: [...list.changes, ...page.changes] };
+  }
+  return list;
+}
+
 export function Changes() {
-  const [list, setList] = useState(null);
-  const [load, { error }] = useAction(async () => {
-    const shown = list?.changes ?? [];
-    const page = await send(`api/v1/people/changes?before=${shown.at(-1)?.number ?? 0}`);
-    setList({ ...page, changes: [...shown, ...page.changes] });
-  });
-  useEffect(() => void load(), []);
+  const [pages, setPages] = useState(1);
+  const [{ data: list, error }, reload] = useLoaded(() => newest(pages), [pages]);
   const names = list?.organizers.join(", ");
   const organizers = names ? rich("changes.organizers", { names: named(names) }) : t("changes.no_organizers");
   return html`
@@ -50,9 +58,7 @@ export function Changes() {
       ${list?.changes.length === 0 && html`<${Empty}>${t("changes.none")}<//>`}
       <ul>${list?.changes.map((change) => html`<${Change} key=${change.number} ...${change} />`)}</ul>
       <${Failure} error=${error} />
-      ${
-        (error || list?.more) &&
-        html`<button class="more" onClick=${load}>${error ? t("common.try_again") : t("common.show_more")}</button>`
-      }
+      ${error && html`<button class="more" onClick=${reload}>${t("common.try_again")}</button>`}
+      ${list?.more && html`<button class="more" onClick=${() => setPages(pages + 1)}>${t("common.show_more")}</button>`}
     <//>`;
 }

@@ -4,7 +4,7 @@ import { Curves } from "../chart.js";
 import { useAsked } from "../live.js";
 import { Card, Empty, Facts } from "../parts.js";
 import { html } from "../vendor/htm-preact.js";
-import { amount, duration, number, sentence, speed } from "../words.js";
+import { amount, count, duration, number, sentence, speed } from "../words.js";
 import { MachineList, ranked } from "./machines.js";
 import { isOngoing, sessionsOf } from "./runs.js";
 import { Talk } from "./talk.js";
@@ -28,7 +28,8 @@ function Training({ session, state, live }) {
     session.settings.exact?.startsWith("mixed") && session.settings.exact,
   ];
   const soon = isOngoing(session) && "…";
-  const fine = live && session.state === "running" && !state.problems.length;
+  const isCalm = !state.problems.length && state.incidents.every((incident) => incident.settled);
+  const fine = live && !state.away && session.state === "running" && isCalm;
   return html`
     <section class="card training" aria-label="Training">
       <p class="state ${session.state}">
@@ -40,6 +41,7 @@ function Training({ session, state, live }) {
       <p class="muted">
         Step ${number(session.step)} of ${number(session.steps)}
         ${session.checkpoint > 0 && `, checkpoint at step ${number(session.checkpoint)}`}
+        ${session.steps_to_replay > 0 && `, ${count(session.steps_to_replay, "step")} to compute again`}
       </p>
       <${Facts} large rows=${[
         ["Loss", session.loss?.toFixed(3) ?? soon],

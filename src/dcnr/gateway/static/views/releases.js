@@ -5,7 +5,7 @@ import { Asked, Card, Empty, Facts, Table } from "../parts.js";
 import { locale, rich, t } from "../texts.js";
 import { html } from "../vendor/htm-preact.js";
 import { bytes, moment } from "../words.js";
-import { OUTCOMES, percent } from "./vote.js";
+import { OUTCOMES, percent } from "./tally.js";
 
 const ID_CHARACTERS = 12;
 const LOSS = new Intl.NumberFormat(locale, { minimumFractionDigits: 4 });

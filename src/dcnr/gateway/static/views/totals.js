@@ -5,11 +5,20 @@ import { t } from "../texts.js";
 import { html } from "../vendor/htm-preact.js";
 import { bytes, flop, number, speed } from "../words.js";
 
+// A session counts either tokens or examples. Its speed is unknown during its first steps, and while it recovers.
+function speeds({ sessions, tokens_per_s, examples_per_s }) {
+  if (!tokens_per_s && !examples_per_s) return [[t("training.speed"), sessions > 0 && t("training.speed_unknown")]];
+  return [
+    [t("totals.speed"), tokens_per_s && speed(tokens_per_s)],
+    [t("training.examples_per_s"), examples_per_s && speed(examples_per_s)],
+  ];
+}
+
 export const Totals = ({ totals }) => html`
   <${Card} name="training">
     <h1>${t("totals.machines", { count: totals.machines })}, ${t("totals.sessions", { count: totals.sessions })}</h1>
     <${Facts} large rows=${[
-      [t("totals.speed"), speed(totals.tokens_per_s)],
+      ...speeds(totals),
       [t("totals.threads"), number(totals.threads)],
       [t("totals.memory"), bytes(totals.memory_bytes)],
       [t("totals.computed"), flop(totals.flops)],

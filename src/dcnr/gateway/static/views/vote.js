@@ -1,27 +1,21 @@
-// A blind vote: two answers without names, the tally, and the check that a person's ballots are in it.
+// A blind vote: two answers without names, and the check that a person's ballots are in the tally.
 
+import { useWrite } from "../actions.js";
 import { storage, useDraft } from "../drafts.js";
 import { Failure, failure } from "../failures.js";
 import { events, send, streamed, useAction, usePolling } from "../live.js";
 import { Markdown } from "../markdown.js";
-import { Banner, Card, Empty, Facts, Table, useSome } from "../parts.js";
+import { Banner, Card, Empty, Table, useSome } from "../parts.js";
 import { Example } from "../sharing.js";
 import { Sources } from "../sources.js";
 import { Waits } from "../standbys.js";
 import { t } from "../texts.js";
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
-import { number } from "../words.js";
 import { QueuePlace } from "./serving.js";
+import { Tally } from "./tally.js";
 
 const PICKS = { a: t("vote.a"), tie: t("vote.tie"), b: t("vote.b") };
-export const OUTCOMES = {
-  open: ["starting", t("tally.open")],
-  won: ["finished", t("tally.won")],
-  lost: ["failed", t("tally.lost")],
-  closed: ["stopped", t("tally.closed")],
-};
 const COLUMNS = [t("ballots.receipt"), t("ballots.voter"), t("ballots.pick"), t("ballots.candidate")];
-export const percent = (share) => `${number(Math.round(1000 * share) / 10)}\u00a0%`;
 
 // The picks that this browser has cast in a vote, by receipt. They are compared with what the orchestrators publish.
 const picksItem = (me, tally) => `dcnr-ballots/${me.person}/${tally.vote}/${tally.opened_unix_s}`;
@@ -57,8 +51,16 @@ function Asking({ question, setQuestion, busy, error, onDraw }) {
     <${Failure} error=${error} />`;
 }
 
-// The two answers, and the buttons that pick one.
-const Pair = ({ pair, busy, error, onPick, onDiscard }) => html`
+const Picks = ({ busy, onPick }) => html`
+  <div class="row verdicts picks">
+    ${Object.entries(PICKS).map(
+      ([pick, text]) => html`
+        <button class=${pick === "tie" ? "quiet" : ""} disabled=${busy} onClick=${() => onPick(pick)}>${text}</button>`,
+    )}
+  </div>`;
+
+// The two answers, and the buttons that pick one. An `obstacle` takes their place.
+const Pair = ({ pair, obstacle, busy, error, onPick, onDiscard }) => html`
   <${Example} example=${{ prompt: pair.prompt }} /><${Sources} sources=${pair.sources} />
   <div class="pair">
     ${["a", "b"].map(
@@ -77,15 +79,24 @@ const Pair = ({ pair, busy, error, onPick, onDiscard }) => html`
         <b>${t("vote.list")}</b><${Markdown} text=${pair.quoted} sources=${pair.sources} />
       </section>`
   }
-  <div class="row verdicts picks">
-    ${Object.entries(PICKS).map(
-      ([pick, text]) => html`
-        <button class=${pick === "tie" ? "quiet" : ""} disabled=${busy} onClick=${() => onPick(pick)}>${text}</button>`,
-    )}
-  </div>
-  <${Failure} error=${error} />
-  ${error && html`<button class="quiet start" onClick=${onDiscard}>${t("vote.another")}</button>`}`;
+  ${
+    obstacle
+      ? html`
+        <div role="status"><${Failure} tone="warning" error=${obstacle} /></div>
+        <button class="quiet start" onClick=${onDiscard}>${t("common.close")}</button>`
+      : html`
+        <${Picks} busy=${busy} onPick=${onPick} />
+        <${Failure} error=${error} />
+        ${error && html`<button class="quiet start" onClick=${onDiscard}>${t("vote.another")}</button>`}`
+  }`;
 
+// Why the person cannot vote in the open vote, if that is so.
+function obstacleOf(me, { own }) {
+  if (me.nobody) return failure("not_a_person", me.nobody);
+  return own.obstacle ? failure(own.obstacle_reason || "refused", own.obstacle) : null;
+}
+
+// The question and its pair of answers. These stay when their vote ends, until the person has read that.
 function Ballot({ me, tally, onTally }) {
   const [pair, setPair] = useState(null);
   const [question, setQuestion] = useDraft(me, "vote");
@@ -98,69 +109,41 @@ function Ballot({ me, tally, onTally }) {
       throw failure("broken_stream");
     }),
   );
-  const [cast, casting] = useAction(async (pick) => {
+  const [cast, casting] = useWrite(async (write, pick) => {
     // Only the gateway that has drawn the pair knows which answer is the candidate's.
-    const counted = await send("api/v1/vote/ballot", { receipt: pair.receipt, pick }, { gateway: pair.gateway }).catch(
-      (error) => {
-        throw error.lost ? failure("pair_lost") : error;
-      },
-    );
-    storage.set(picksItem(me, tally), { ...picksOf(me, tally), [pair.receipt]: pick });
+    const options = { gateway: pair.gateway };
+    const reply = await write("api/v1/vote/ballot", { receipt: pair.receipt, pick }, options).catch((error) => {
+      if (error.reply) onTally(error.reply.tally);
+      throw error.lost ? failure("pair_lost") : error;
+    });
+    storage.set(picksItem(me, reply.tally), { ...picksOf(me, reply.tally), [pair.receipt]: pick });
     if (pair.typed) setQuestion();
     setPair(null);
-    onTally(counted);
+    onTally(reply.tally);
   });
+  function discard() {
+    casting.cancel();
+    setPair(null);
+  }
+  const isOpen = tally.outcome === "open";
+  const obstacle = isOpen ? obstacleOf(me, tally) : failure("vote_closed");
+  if (!pair && !drawing.busy) {
+    if (!isOpen) return html`<${Failure} tone="warning" error=${drawing.error && obstacle} />`;
+    if (me.waits_for) return null;
+    if (obstacle) return html`<${Failure} tone="warning" error=${obstacle} />`;
+  }
+  const ofPair = pair?.vote < tally.vote ? failure("vote_closed") : obstacle;
+  const shown = casting.error?.reply ? casting.error : !casting.busy && ofPair;
+  const left = isOpen && t("vote.left", { left: tally.own.left, count: tally.quota });
   return html`
-    <${Card}
-      title=${t("vote.title")}
-      aside=${html`<span class="muted">${t("vote.left", { left: tally.own.left, count: tally.quota })}</span>`}
-    >
+    <${Card} title=${t("vote.title")} aside=${html`<span class="muted">${left}</span>`}>
       ${
         pair
-          ? html`<${Pair} pair=${pair} ...${casting} onPick=${cast} onDiscard=${() => setPair(null)} />`
+          ? html`<${Pair} pair=${pair} obstacle=${shown} ...${casting} onPick=${cast} onDiscard=${discard} />`
           : html`<${Asking} question=${question} setQuestion=${setQuestion} ...${drawing} onDraw=${draw} />`
       }
       <p class="muted note">
         ${t("vote.help")}
-      </p>
-    <//>`;
-}
-
-function Tally({ tally }) {
-  const [low, high] = tally.interval;
-  const open = tally.outcome === "open";
-  const lacking = tally.quorum - tally.voters;
-  const toWin = lacking > 0 ? t("tally.to_win_with_quorum", { count: lacking }) : t("tally.to_win");
-  return html`
-    <${Card}
-      title=${t("tally.title", { ...tally, candidate: tally.candidate || t("tally.candidate") })}
-      aside=${html`<span class="state ${OUTCOMES[tally.outcome][0]}">${OUTCOMES[tally.outcome][1]}</span>`}
-    >
-      ${
-        tally.outdated &&
-        html`
-          <${Banner} tone="warning" title=${t("tally.outdated", tally)}>
-            ${t("tally.outdated_effect")}
-          <//>`
-      }
-      <${Facts} large rows=${[
-        [t("tally.share"), tally.share === null ? "–" : percent(tally.share)],
-        [t("tally.range", { percent: percent(1 - tally.alpha) }), `${percent(low).slice(0, -2)}–${percent(high)}`],
-        [t("tally.voters"), t("tally.turnout", tally)],
-        [t("tally.needed"), open && number(tally.needed)],
-      ]} />
-      <div class="interval" aria-hidden="true">
-        <span style=${{ left: `${100 * low}%`, right: `${100 - 100 * high}%` }} />
-        ${tally.share !== null && html`<i style=${{ left: `${100 * tally.share}%` }} />`}
-      </div>
-      <p class="row spread muted note" aria-hidden="true">
-        <span>${t("tally.current_better")}</span><span>50 %</span><span>${t("tally.candidate_better")}</span>
-      </p>
-      <p class="muted">
-        ${t("tally.counts", { ...tally, count: tally.for_candidate })}
-        ${open && ` ${toWin}`}
-        ${tally.closed_by_organizer && ` ${t("tally.closed_by_organizer")}`}
-        ${tally.outcome === "won" && !tally.promoted && ` ${t("tally.not_promoted")}`}
       </p>
     <//>`;
 }
@@ -221,7 +204,7 @@ export function Vote({ me }) {
   const cast = useRef(0);
   const keep = (next) => {
     cast.current++;
-    setTally(next);
+    setTally((shown) => (next.vote < shown.vote ? shown : next));
   };
   const [load, { error }] = useAction(async () => {
     const [before, next] = [cast.current, await send("api/v1/vote")];
@@ -233,18 +216,9 @@ export function Vote({ me }) {
       <${Card} title=${t("view.vote")}>
         ${!error && html`<${Empty}>${tally ? t("vote.none") : t("common.loading")}<//>`}<${Failure} error=${error} />
       <//>`;
-  const obstacle = me.nobody
-    ? failure("not_a_person", me.nobody)
-    : tally.own.obstacle && failure(tally.own.obstacle_reason || "refused", tally.own.obstacle);
   return html`
     ${tally.outcome === "open" && html`<${Waits} me=${me} what=${t("waits.vote")} />`}
-    ${
-      tally.outcome === "open" &&
-      !me.waits_for &&
-      (obstacle
-        ? html`<${Failure} tone="warning" error=${obstacle} />`
-        : html`<${Ballot} key=${tally.vote} me=${me} tally=${tally} onTally=${keep} />`)
-    }
+    <${Ballot} me=${me} tally=${tally} onTally=${keep} />
     <${Failure} error=${error} />
     <${Tally} tally=${tally} />
     <${Ballots} key=${`ballots ${tally.vote}`} me=${me} tally=${tally} />`;

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import takewhile
+from typing import Any
 
 from dcnr.errors import Refused, Unavailable
 from dcnr.orchestrator.community.rules import check_limit
@@ -10,6 +11,9 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.releases.checkpoints import limits_loss
+from dcnr.people.actions import Decision
+from dcnr.people.log import Entry
+from dcnr.people.switching import SWITCHED, Order, unneeded_rollback
 from dcnr.people.votes import Vote, Votes
 from dcnr.protocol import messages as m
 from dcnr.session.notices import with_model_name
@@ -37,44 +41,67 @@ class Promotion:
                 else "the charter limits the validation loss, so only checkpoints of sessions can be promoted"
             )
 
-    async def promote(self, release: Release, *, only_winner: bool = False) -> m.ReleaseProgress:
-        """Makes a release the current one. ``only_winner``: if it has won a vote against that, whatever the charter demands."""
+    async def promote(self, release: Release) -> m.ReleaseProgress:
+        """Makes a release the current one."""
+        await self.switch_to(release, Order())
+        return self._releases.final_progress(release)
+
+    async def switch_to(self, release: Release, order: Order) -> Decision:
+        """Promotes a release, and returns the decision that has counted. An organizer's order needs a release that has won a vote against
+        the current one, whatever the charter demands."""
         await self._rule.fresh()
-        if only_winner:
+        if order.organizer:
             await self._rule.votes.fresh()
         self._check_promotable(release)
         await self._releases.unchecked.check_release(release)
         model, accepted = release.network_name, self._releases.unchecked.accepted(release)
-        while self._state.current != release.id:
-            if only_winner:
+        logged = None
+        while logged is None and self._state.current != release.id:
+            if order.is_overtaken(self._state):
+                return SWITCHED
+            if order.organizer:
                 self._rule.check_winner(release.id, release.name, self._state)
             self._check_promotable(release)  # After a lost race, another release may be the current one.
             if release.id not in self._state.known:
                 raise Unavailable(f"release {release.name!r} was deleted at the same time")
-            await self._releases.append("promote", release=release.id, model=model, **accepted)
+            logged = await self._log_switch("promote", order, release=release.id, model=model, **accepted)
         promoted = {"release": release.name, "model": model}
         self._effects.emit("release_promoted", None, with_model_name(promoted, self._releases.model_of(release.id)))
-        return self._releases.final_progress(release)
+        return logged
 
-    async def roll_back(self, message: m.RollBackModel) -> m.ReleaseList:
-        """Rolls a model back from a release, if that is still its current one. Raises :class:`Refused` if nothing would replace it."""
+    async def _log_switch(self, do: str, order: Order, **values: Any) -> Entry | None:
+        """Appends the entry that completes an order, and returns its fields; ``None`` = another entry has won the race."""
+        values |= {"by_organizer": order.organizer, "unix_s": self._effects.unix_s()}
+        return values if await self._releases.append(do, **values) else None
+
+    async def switch_back(self, message: m.RollBackModel, order: Order) -> Decision:
+        """Rolls a model back from a release, if that is still its current one, and returns the decision that has counted. Raises
+        :class:`Refused` if nothing would replace the release."""
         await self._rule.fresh()
         votes, state = await self._rule.votes.fresh(), self._state
         model, id, force, promoted = message.model, message.release, message.force, state.promoted
         # A vote is about `current`, whatever the models. So its winner stays if another model is rolled back.
         winner = state.current if state.current != id and votes.about(state.current) is not None else ""
-        while promoted.get(model, [""])[-1] == id:
+        while promoted.get(model, [""])[-1] == id and not order.is_overtaken(state):
             returning = "" if winner else self._returning(message, votes.about(id))
             if promoted[model] == [id] and not returning and not await self._promote_base(model, id, force=force):
                 continue
             current = returning or winner
             following = {"current": current} if current else {}
-            if await self._releases.append("rollback", model=model, release=id, **following):
+            if logged := await self._log_switch("rollback", order, model=model, release=id, **following):
                 name = self._releases.described[id].name if id in self._releases.described else ""
                 withdrawn = {"release": id, "release_name": name, "model": model}
                 self._effects.emit("release_rolled_back", None, with_model_name(withdrawn, self._releases.model_of(id)))
                 if current and state.current == current:  # Older orchestrators ignore the entry's `current`.
                     await self._releases.append("promote", release=current, model=state.model_with(current))
+                return logged
+        return unneeded_rollback(state, id)
+
+    async def roll_back(self, message: m.RollBackModel) -> m.ReleaseList:
+        """Rolls a model back like :meth:`switch_back`, and returns the release that has replaced its current one."""
+        await self.switch_back(message, Order())
+        votes, state = self._rule.votes.state, self._state
+        model, id, force, promoted = message.model, message.release, message.force, state.promoted
         base, vote = self._trained_from(id), votes.about(id)
         now = promoted.get(model) or ([base.id] if base is not None and self._releases.entry(base.id).promoted else [])
         if (vote is not None and vote.current == state.current) or ((message.across_models or not now) and not force):

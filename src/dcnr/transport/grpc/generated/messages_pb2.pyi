@@ -1466,7 +1466,7 @@ class SegmentTime(_message.Message):
     def __init__(self, segment: _Optional[int] = ..., peer: _Optional[str] = ..., forward_s: _Optional[float] = ..., backward_s: _Optional[float] = ..., microbatches: _Optional[int] = ...) -> None: ...
 
 class SessionInfo(_message.Message):
-    __slots__ = ("session", "network", "network_name", "dataset", "state", "reason", "step", "steps", "loss", "committed_step", "epoch", "created_unix_s", "placement", "record", "measured", "owner", "owner_addresses", "name", "validation", "twins", "audits", "unaudited", "faults", "learning_rate", "model_name", "init_release", "settled_steps", "distrusted", "audience", "left_out")
+    __slots__ = ("session", "network", "network_name", "dataset", "state", "reason", "step", "steps", "loss", "committed_step", "epoch", "created_unix_s", "placement", "record", "measured", "owner", "owner_addresses", "name", "validation", "twins", "audits", "unaudited", "faults", "learning_rate", "model_name", "init_release", "settled_steps", "distrusted", "audience", "left_out", "steps_to_replay")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     NETWORK_FIELD_NUMBER: _ClassVar[int]
     NETWORK_NAME_FIELD_NUMBER: _ClassVar[int]
@@ -1497,6 +1497,7 @@ class SessionInfo(_message.Message):
     DISTRUSTED_FIELD_NUMBER: _ClassVar[int]
     AUDIENCE_FIELD_NUMBER: _ClassVar[int]
     LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
+    STEPS_TO_REPLAY_FIELD_NUMBER: _ClassVar[int]
     session: str
     network: str
     network_name: str
@@ -1527,7 +1528,8 @@ class SessionInfo(_message.Message):
     distrusted: _containers.RepeatedScalarFieldContainer[str]
     audience: str
     left_out: str
-    def __init__(self, session: _Optional[str] = ..., network: _Optional[str] = ..., network_name: _Optional[str] = ..., dataset: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., step: _Optional[int] = ..., steps: _Optional[int] = ..., loss: _Optional[float] = ..., committed_step: _Optional[int] = ..., epoch: _Optional[int] = ..., created_unix_s: _Optional[float] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., record: _Optional[bytes] = ..., measured: _Optional[_Iterable[_Union[SegmentTime, _Mapping]]] = ..., owner: _Optional[str] = ..., owner_addresses: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., validation: _Optional[str] = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., audits: _Optional[_Iterable[_Union[AuditTally, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[Unaudited, _Mapping]]] = ..., faults: _Optional[_Iterable[_Union[Fault, _Mapping]]] = ..., learning_rate: _Optional[float] = ..., model_name: _Optional[str] = ..., init_release: _Optional[str] = ..., settled_steps: _Optional[int] = ..., distrusted: _Optional[_Iterable[str]] = ..., audience: _Optional[str] = ..., left_out: _Optional[str] = ...) -> None: ...
+    steps_to_replay: int
+    def __init__(self, session: _Optional[str] = ..., network: _Optional[str] = ..., network_name: _Optional[str] = ..., dataset: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., step: _Optional[int] = ..., steps: _Optional[int] = ..., loss: _Optional[float] = ..., committed_step: _Optional[int] = ..., epoch: _Optional[int] = ..., created_unix_s: _Optional[float] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., record: _Optional[bytes] = ..., measured: _Optional[_Iterable[_Union[SegmentTime, _Mapping]]] = ..., owner: _Optional[str] = ..., owner_addresses: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., validation: _Optional[str] = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., audits: _Optional[_Iterable[_Union[AuditTally, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[Unaudited, _Mapping]]] = ..., faults: _Optional[_Iterable[_Union[Fault, _Mapping]]] = ..., learning_rate: _Optional[float] = ..., model_name: _Optional[str] = ..., init_release: _Optional[str] = ..., settled_steps: _Optional[int] = ..., distrusted: _Optional[_Iterable[str]] = ..., audience: _Optional[str] = ..., left_out: _Optional[str] = ..., steps_to_replay: _Optional[int] = ...) -> None: ...
 
 class SessionList(_message.Message):
     __slots__ = ("sessions",)
@@ -2088,14 +2090,16 @@ class CreateRelease(_message.Message):
     def __init__(self, description: _Optional[bytes] = ...) -> None: ...
 
 class PromoteSession(_message.Message):
-    __slots__ = ("session", "step", "release")
+    __slots__ = ("session", "step", "release", "seen")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     session: str
     step: int
     release: str
-    def __init__(self, session: _Optional[str] = ..., step: _Optional[int] = ..., release: _Optional[str] = ...) -> None: ...
+    seen: str
+    def __init__(self, session: _Optional[str] = ..., step: _Optional[int] = ..., release: _Optional[str] = ..., seen: _Optional[str] = ...) -> None: ...
 
 class ReleaseProgress(_message.Message):
     __slots__ = ("done_bytes", "size_bytes", "releases", "single_copy")
@@ -2110,16 +2114,18 @@ class ReleaseProgress(_message.Message):
     def __init__(self, done_bytes: _Optional[int] = ..., size_bytes: _Optional[int] = ..., releases: _Optional[_Iterable[_Union[ReleaseEntry, _Mapping]]] = ..., single_copy: _Optional[bool] = ...) -> None: ...
 
 class RollBackModel(_message.Message):
-    __slots__ = ("model", "release", "force", "across_models")
+    __slots__ = ("model", "release", "force", "across_models", "seen")
     MODEL_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
     ACROSS_MODELS_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     model: str
     release: str
     force: bool
     across_models: bool
-    def __init__(self, model: _Optional[str] = ..., release: _Optional[str] = ..., force: _Optional[bool] = ..., across_models: _Optional[bool] = ...) -> None: ...
+    seen: str
+    def __init__(self, model: _Optional[str] = ..., release: _Optional[str] = ..., force: _Optional[bool] = ..., across_models: _Optional[bool] = ..., seen: _Optional[str] = ...) -> None: ...
 
 class DeleteRelease(_message.Message):
     __slots__ = ("release",)
@@ -3284,7 +3290,7 @@ class ListMachines(_message.Message):
     def __init__(self) -> None: ...
 
 class MachineInfo(_message.Message):
-    __slots__ = ("machine", "name", "connected", "trusted", "owner", "proposed_to", "seen")
+    __slots__ = ("machine", "name", "connected", "trusted", "owner", "proposed_to", "seen", "copy")
     MACHINE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     CONNECTED_FIELD_NUMBER: _ClassVar[int]
@@ -3292,6 +3298,7 @@ class MachineInfo(_message.Message):
     OWNER_FIELD_NUMBER: _ClassVar[int]
     PROPOSED_TO_FIELD_NUMBER: _ClassVar[int]
     SEEN_FIELD_NUMBER: _ClassVar[int]
+    COPY_FIELD_NUMBER: _ClassVar[int]
     machine: str
     name: str
     connected: bool
@@ -3299,7 +3306,8 @@ class MachineInfo(_message.Message):
     owner: str
     proposed_to: str
     seen: str
-    def __init__(self, machine: _Optional[str] = ..., name: _Optional[str] = ..., connected: _Optional[bool] = ..., trusted: _Optional[bool] = ..., owner: _Optional[str] = ..., proposed_to: _Optional[str] = ..., seen: _Optional[str] = ...) -> None: ...
+    copy: str
+    def __init__(self, machine: _Optional[str] = ..., name: _Optional[str] = ..., connected: _Optional[bool] = ..., trusted: _Optional[bool] = ..., owner: _Optional[str] = ..., proposed_to: _Optional[str] = ..., seen: _Optional[str] = ..., copy: _Optional[str] = ...) -> None: ...
 
 class MachineList(_message.Message):
     __slots__ = ("machines", "single_copy", "outcome", "by")
@@ -3614,18 +3622,22 @@ class GetTraining(_message.Message):
     def __init__(self, overview: _Optional[bool] = ..., measure: _Optional[bool] = ...) -> None: ...
 
 class RequestTraining(_message.Message):
-    __slots__ = ("id", "home_links")
+    __slots__ = ("id", "home_links", "seen")
     ID_FIELD_NUMBER: _ClassVar[int]
     HOME_LINKS_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     id: str
     home_links: bool
-    def __init__(self, id: _Optional[str] = ..., home_links: _Optional[bool] = ...) -> None: ...
+    seen: str
+    def __init__(self, id: _Optional[str] = ..., home_links: _Optional[bool] = ..., seen: _Optional[str] = ...) -> None: ...
 
 class CancelTraining(_message.Message):
-    __slots__ = ("training",)
+    __slots__ = ("training", "seen")
     TRAINING_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     training: int
-    def __init__(self, training: _Optional[int] = ...) -> None: ...
+    seen: str
+    def __init__(self, training: _Optional[int] = ..., seen: _Optional[str] = ...) -> None: ...
 
 class ReportTraining(_message.Message):
     __slots__ = ("training", "session", "reason_code", "reason")

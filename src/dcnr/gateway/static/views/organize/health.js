@@ -11,7 +11,6 @@ import { organize, useLoaded } from "./parts.js";
 
 const MACHINES_AT_ONCE = 8;
 const NAMES_MOST = 5;
-const UP_TO_DATE_S = 120;
 const UNITS = [
   ["day", 86400],
   ["hour", 3600],
@@ -44,60 +43,87 @@ const FINDINGS = {
   older: { server: "health.older_server", standby: "health.older_copy", pnode: "health.older_machines" },
   too_old: { standby: "health.too_old_copy", pnode: "health.too_old_machines" },
 };
+// What to do about the findings that a machine would end, if the server knows of none that is off.
+const OTHER_REMEDIES = {
+  no_pnode: "health.need_trusted",
+  no_trusted: "health.need_trusted",
+  unaudited: "health.need_trusted",
+  serving_limited: "health.need_memory",
+  no_copy: "health.tell_server",
+  uncopied: "health.need_copy",
+  copy_old: "health.need_copy",
+};
 const ROLES = { server: "health.server", standby: "health.copy" };
 
-const listed = (names) => names.slice(0, NAMES_MOST).join(", ") + (names.length > NAMES_MOST ? ", …" : "");
+// A machine's name with that of its owner, who is the one to ask.
+const titled = (name, owners) => (Object.hasOwn(owners, name) ? `${name} (${owners[name]})` : name);
 
-function worded({ kind, urgent, role, names, count, unix_s }, nowUnixS) {
-  if (kind === "unreachable" && urgent) return t("health.none_reachable", { names: listed(names) });
-  if (kind === "no_copy" && names.length) return t("health.first_copy");
-  if (kind === "uncopied" && names.length) return t("health.catching_up");
-  const keys = FINDINGS[kind];
-  const key = typeof keys === "string" ? keys : keys[role || (unix_s > nowUnixS ? "coming" : "past")];
-  return t(key, { names: listed(names), count, free: bytes(count), time: dayAndTime(unix_s) });
+function listed(names, owners) {
+  const shown = names.slice(0, NAMES_MOST).map((name) => titled(name, owners));
+  return [...shown, ...(names.length > NAMES_MOST ? ["…"] : [])].join(", ");
 }
 
-function copyAge(behindS) {
-  if (behindS < 0) return t("health.copy_unknown");
-  if (behindS < UP_TO_DATE_S) return t("health.copy_current");
-  const [unit, seconds] = UNITS.find(([, seconds]) => behindS >= seconds);
+function textKey({ kind, urgent, role, unix_s }, nowUnixS) {
+  if (kind === "unreachable" && urgent) return "health.none_reachable";
+  if (kind === "serving_limited" && urgent) return "health.none_serving";
+  const keys = FINDINGS[kind];
+  return typeof keys === "string" ? keys : keys[role || (unix_s > nowUnixS ? "coming" : "past")];
+}
+
+function worded(finding, { unix_s: nowUnixS, owners }) {
+  const { kind, names, count, unix_s, switch_on } = finding;
+  if (kind === "no_copy" && names.length) return t("health.first_copy");
+  if (kind === "uncopied" && names.length) return t("health.catching_up");
+  const values = { names: listed(names, owners), count, free: bytes(count), time: dayAndTime(unix_s) };
+  const text = t(textKey(finding, nowUnixS), values);
+  if (!OTHER_REMEDIES[kind]) return text;
+  const remedy = switch_on.length ? "health.switch_on" : OTHER_REMEDIES[kind];
+  return `${text} ${t(remedy, { names: listed(switch_on, owners), count: switch_on.length })}`;
+}
+
+function copyAge({ behind_s, is_current }) {
+  if (is_current) return t("health.copy_current");
+  if (behind_s < 0) return t("health.copy_unknown");
+  const [unit, seconds] = UNITS.find(([, seconds]) => behind_s >= seconds) ?? [];
+  if (!unit) return t("health.copy_incomplete");
   return t("health.copy_age", {
-    age: new Intl.RelativeTimeFormat(locale).format(-Math.floor(behindS / seconds), unit),
+    age: new Intl.RelativeTimeFormat(locale).format(-Math.floor(behind_s / seconds), unit),
   });
 }
 
 const Entry = ({ title, children }) => html`<li class="entry"><p><b><bdi>${title}</bdi></b>${children}</p></li>`;
 const Line = ({ children }) => html`<span class="muted">${children}</span>`;
 
-const Findings = ({ findings, unix_s }) => html`
+const Findings = ({ findings, ...health }) => html`
   ${!findings.length && html`<div class="banner good"><p>${t("health.all_well")}</p></div>`}
   ${[...findings]
     .sort((first, second) => second.urgent - first.urgent)
     .map(
       (finding) => html`
         <div class="banner ${finding.urgent ? "bad" : "warning"}">
-          <p>${worded(finding, unix_s)}</p>
+          <p>${worded(finding, health)}</p>
           <${Details} message=${finding.details} />
         </div>`,
     )}`;
 
-function Summary({ serving, copies_behind_s, in_bucket, domains, trusted_until_unix_s }) {
-  const copies = copies_behind_s.map(copyAge);
-  if (!copies.length) copies.push(in_bucket ? t("health.only_bucket") : t("health.copy_none"));
+function Summary({ serving, owners, copies, in_bucket, domains, trusted_until_unix_s }) {
+  const answering = serving.length ? listed(serving, owners) : t("health.nobody");
+  const ages = copies.map(copyAge);
+  if (!ages.length) ages.push(in_bucket ? t("health.only_bucket") : t("health.copy_none"));
   const certificates = domains.map(({ name, unix_s }) => t("health.https_until", { name, time: dayAndTime(unix_s) }));
   if (trusted_until_unix_s) certificates.push(t("health.trusted_until", { time: dayAndTime(trusted_until_unix_s) }));
   const lines = (texts) => texts.map((text) => html`<${Line}>${text}<//>`);
   return html`
     <${Card} title=${t("health.summary")}>
       <ul>
-        <${Entry} title=${t("health.serving")}>${lines([serving.length ? listed(serving) : t("health.nobody")])}<//>
-        <${Entry} title=${t("health.copy")}>${lines(copies)}<//>
+        <${Entry} title=${t("health.serving")}>${lines([answering])}<//>
+        <${Entry} title=${t("health.copy")}>${lines(ages)}<//>
         ${certificates.length > 0 && html`<${Entry} title=${t("health.certificates")}>${lines(certificates)}<//>`}
       </ul>
     <//>`;
 }
 
-function Machine({ role, name, version, disk, is_older, inBucket }) {
+function Machine({ role, name, version, disk, is_older, is_silent, owners, inBucket }) {
   const sizes = disk && {
     free: bytes(disk.free_bytes),
     size: bytes(disk.size_bytes),
@@ -106,18 +132,28 @@ function Machine({ role, name, version, disk, is_older, inBucket }) {
   };
   const unmeasured = role === "server" && inBucket ? t("health.bucket") : t("health.disk_unknown");
   return html`
-    <${Entry} title=${ROLES[role] ? t(ROLES[role]) : name}>
+    <${Entry} title=${ROLES[role] ? t(ROLES[role]) : titled(name, owners)}>
+      ${is_silent && html`<${Line}>${t("health.off")}<//>`}
       <${Line}>${disk ? t("health.disk", sizes) : unmeasured}<//>
       ${disk?.limit_bytes > 0 && html`<${Line}>${t("health.limit", sizes)}<//>`}
       <${Line}>${version ? t(is_older ? "health.version_older" : "health.version", { version }) : t("health.older")}<//>
     <//>`;
 }
 
-function Machines({ machines, in_bucket }) {
-  const [shown, more] = useSome(machines, MACHINES_AT_ONCE);
+const Absent = ({ name, is_paused, owners }) => html`
+  <${Entry} title=${titled(name, owners)}><${Line}>${t(is_paused ? "health.paused" : "health.off")}<//><//>`;
+
+function Machines({ machines, absent, owners, in_bucket }) {
+  // A paused machine may still be connected.
+  const working = machines.filter(({ name }) => !absent.some((machine) => machine.is_paused && machine.name === name));
+  const entries = [
+    ...working.map((machine) => html`<${Machine} ...${machine} owners=${owners} inBucket=${in_bucket} />`),
+    ...absent.map((machine) => html`<${Absent} ...${machine} owners=${owners} />`),
+  ];
+  const [shown, more] = useSome(entries, MACHINES_AT_ONCE);
   return html`
     <${Card} title=${t("health.machines")}>
-      <ul>${shown.map((machine) => html`<${Machine} ...${machine} inBucket=${in_bucket} />`)}</ul>
+      <ul>${shown}</ul>
       ${more}
     <//>`;
 }
@@ -137,8 +173,8 @@ function View({ me }) {
 }
 
 async function attention() {
-  const { findings, unix_s } = await organize("health");
-  return findings.map((finding) => ({ text: worded(finding, unix_s), urgent: finding.urgent }));
+  const health = await organize("health");
+  return health.findings.map((finding) => ({ text: worded(finding, health), urgent: finding.urgent }));
 }
 
 export default { route: "health", title: t("health.title"), help: t("health.help"), View, attention };

@@ -1,13 +1,13 @@
 // The organizers' section for the model: train on the approved examples, end the vote, promote its winner, roll back.
 
+import { useWrite } from "../../actions.js";
 import { Confirm } from "../../dialogs.js";
 import { Details, Failure, failure } from "../../failures.js";
-import { useAction } from "../../live.js";
 import { Asked, Card, Facts } from "../../parts.js";
 import { newNonce } from "../../secret-link.js";
 import { locale, t } from "../../texts.js";
-import { html, useEffect, useRef, useState } from "../../vendor/htm-preact.js";
-import { OUTCOMES } from "../vote.js";
+import { html, useMemo, useState } from "../../vendor/htm-preact.js";
+import { Fate, Result } from "../tally.js";
 import { organize, useLoaded } from "./parts.js";
 
 // From so many examples on, some are held out as test questions for the vote.
@@ -19,6 +19,7 @@ const STUCK_S = HOUR_S / 2;
 const PHASES = {
   preparing: t("training.preparing"),
   training: t("training.training"),
+  recovering: t("training.recovering"),
   opening: t("training.opening"),
 };
 const WAITS = {
@@ -43,38 +44,17 @@ function whyItWaits({ training, unix_s }) {
   return isStuck ? t("training.waits_for_server") : WAITS[training.waits];
 }
 
-// Returns the prediction for the present examples, or `null` while it is made. The page works without one.
-function useForecast({ examples, current, machines }) {
-  const [forecast, setForecast] = useState(null);
-  useEffect(() => {
-    let isWanted = true;
-    organize("model/forecast")
-      .catch(() => ({ expected_s: null }))
-      .then((reply) => isWanted && setForecast(reply));
-    return () => {
-      isWanted = false;
-    };
-  }, [examples.approved, current?.id, machines]);
-  return forecast;
+// Follows the prediction for the present examples and machines; `undefined` while it is made. The page works without.
+function useForecast({ examples, current, training }) {
+  // Once steps are done, the speed is measured.
+  const isNeeded = !training?.step;
+  const load = async () => isNeeded && organize("model/forecast").catch(() => ({ expected_s: null }));
+  return useLoaded(load, [isNeeded, examples.approved, current?.id])[0].data || undefined;
 }
 
-// A button that asks before it posts `body` to `path`. The dialog keeps what was shown when it was opened.
-function Decision({ label, quiet, title, help, path, body, reload }) {
-  const [asked, setAsked] = useState(null);
-  async function decide() {
-    await organize(path, asked.body);
-    await reload();
-  }
-  return html`
-    <button class=${quiet ? "quiet start" : "start"} onClick=${() => setAsked({ title, help, body })}>${label}</button>
-    ${
-      asked &&
-      html`
-        <${Confirm} title=${asked.title} action=${label} onConfirm=${decide} onClose=${() => setAsked(null)}>
-          <p>${asked.help}</p>
-        <//>`
-    }`;
-}
+// A button that has `ask` confirm its `label`, before `body` is posted to `path`.
+const Decision = ({ ask, quiet, ...question }) =>
+  html`<button class=${quiet ? "quiet start" : "start"} onClick=${() => ask(question)}>${question.label}</button>`;
 
 // The choice of `--links home`, with the predicted time of either answer.
 function Links({ forecast: { expected_s, home_links }, isHome, onChange }) {
@@ -97,20 +77,13 @@ function Links({ forecast: { expected_s, home_links }, isHome, onChange }) {
 
 const expectedS = (forecast, isHome) => (isHome ? forecast?.home_links?.total_s : forecast?.expected_s);
 
-function Start({ model: { examples, obstacle, training, winner, winner_is_new }, forecast, reload }) {
+function Start({ model: { examples, obstacle, training, winner, winner_is_new, seen }, forecast, post, busy }) {
   // After a lost reply, another tap repeats the same request.
-  const nonce = useRef(newNonce());
+  const nonce = useMemo(newNonce, [training?.number]);
   const [wantsHome, setWantsHome] = useState(false);
   const isHome = wantsHome && Boolean(forecast?.home_links);
-  const [start, { busy, error }] = useAction(async () => {
-    await organize("model/train", { nonce: nonce.current, home_links: isHome });
-    nonce.current = newNonce();
-    await reload();
-  });
-  const [dismiss, dismissal] = useAction(async () => {
-    await organize("model/cancel", { training: training.number });
-    await reload();
-  });
+  const start = () => post("train", { nonce, home_links: isHome, seen });
+  const dismiss = () => post("cancel", { training: training.number, seen: training.outcome });
   const blocked = obstacle ? failure(obstacle.reason) : forecast?.lacks_memory && failure("no_training_memory");
   const offersHome = !blocked && forecast?.home_links;
   const areFew = examples.approved < ENOUGH_EXAMPLES;
@@ -123,8 +96,7 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
         html`
           <p><b>${t("training.failed")}</b></p>
           <${Failure} tone="bad" error=${failure(training.reason_code, training.failure)} />
-          <button class="quiet start" onClick=${dismiss}>${t("training.dismiss")}</button>
-          <${Failure} error=${dismissal.error} />`
+          <button class="quiet start" onClick=${dismiss}>${t("training.dismiss")}</button>`
       }
       ${training?.outcome === "canceled" && html`<p class="muted">${t("training.canceled")}</p>`}
       <${Facts} rows=${[
@@ -137,17 +109,22 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
       ${!blocked && areFew && html`<p>${t("training.few", { least: ENOUGH_EXAMPLES })}</p>`}
       ${offersHome && html`<${Links} forecast=${forecast} isHome=${isHome} onChange=${setWantsHome} />`}
       <button class="start" disabled=${busy || Boolean(blocked)} onClick=${start}>${t("training.start")}</button>
-      <${Failure} error=${error} />
       <p class="muted note">${t("training.start_help")}</p>
     <//>`;
 }
 
-function Progress({ model, forecast, reload }) {
-  const { phase, step = 0, steps, left_s, base, waits_reason, home_links } = model.training;
-  const total = expectedS(forecast, home_links);
-  const expected = total && predicted(total * (steps ? 1 - step / steps : 1));
+// Only a training without steps has a prediction, which would contradict the speed that was measured before a recovery.
+function timeLeft({ step, left_s, home_links }, forecast) {
+  if (typeof left_s === "number") return roughly(left_s);
+  if (step) return t("training.measuring");
+  const seconds = expectedS(forecast, home_links);
+  return seconds && predicted(seconds);
+}
+
+function Progress({ model, forecast, ask }) {
+  const { number, outcome, phase, step = 0, steps, base, waits_reason, home_links } = model.training;
   const waits = whyItWaits(model);
-  const left = !waits && phase !== "opening" && (left_s ? roughly(left_s) : expected);
+  const left = !waits && phase !== "opening" && timeLeft(model.training, forecast);
   return html`
     <${Card} title=${t("training.running")}>
       <p role="status"><b>${PHASES[phase]}</b></p>
@@ -165,38 +142,35 @@ function Progress({ model, forecast, reload }) {
         label=${t("training.cancel")}
         title=${t("training.cancel_title")}
         help=${t("training.cancel_help")}
-        path="model/cancel"
-        body=${{ training: model.training.number }}
-        reload=${reload}
+        path="cancel"
+        body=${{ training: number, seen: outcome }}
+        ask=${ask}
       />
     <//>`;
 }
 
-function NewestVote({ model: { vote, retracted }, reload }) {
-  const [tone, outcome] = OUTCOMES[vote.outcome];
-  return html`
-    <${Card} title=${t("training.vote", vote)}>
-      <p><span class="state ${tone}">${outcome}</span></p>
-      <p>${t("tally.counts", { ...vote, count: vote.for_candidate })} <a href="#/vote">${t("training.to_vote")}</a></p>
-      ${retracted && html`<p>${t("training.retracted")}</p>`}
-      ${vote.outdated && !vote.promoted && html`<p>${t("tally.outdated", vote)} ${t("tally.outdated_effect")}</p>`}
-      ${
-        vote.outcome === "open" &&
-        html`
-          <${Decision}
-            quiet
-            label=${t("training.close_vote")}
-            title=${t("training.close_title")}
-            help=${t("training.close_help")}
-            path="model/close-vote"
-            body=${{ vote: vote.vote }}
-            reload=${reload}
-          />`
-      }
-    <//>`;
-}
+const NewestVote = ({ model: { vote, retracted }, ask }) => html`
+  <${Card} title=${t("training.vote", vote)}>
+    <p><${Result} tally=${vote} /></p>
+    <${Fate} tally=${vote} />
+    <p>${t("tally.counts", { ...vote, count: vote.for_candidate })} <a href="#/vote">${t("training.to_vote")}</a></p>
+    ${retracted && html`<p>${t("training.retracted")}</p>`}
+    ${
+      vote.outcome === "open" &&
+      html`
+        <${Decision}
+          quiet
+          label=${t("training.close_vote")}
+          title=${t("training.close_title")}
+          help=${t("training.close_help")}
+          path="close-vote"
+          body=${{ vote: vote.vote }}
+          ask=${ask}
+        />`
+    }
+  <//>`;
 
-const Current = ({ model: { current, previous, winner, winner_is_new }, reload }) => html`
+const Current = ({ model: { current, previous, winner, winner_is_new, seen }, ask }) => html`
   <${Card} title=${t("training.current")}>
     <p><a href="#/releases/${current.id}">${current.name}</a></p>
     ${
@@ -208,9 +182,9 @@ const Current = ({ model: { current, previous, winner, winner_is_new }, reload }
           label=${t("training.promote")}
           title=${t("training.promote_title", winner)}
           help=${t("training.promote_help")}
-          path="model/promote"
-          body=${{ release: winner.id }}
-          reload=${reload}
+          path="promote"
+          body=${{ release: winner.id, seen }}
+          ask=${ask}
         />`
     }
     ${
@@ -221,20 +195,37 @@ const Current = ({ model: { current, previous, winner, winner_is_new }, reload }
           label=${t("training.roll_back")}
           title=${t("training.roll_back_title", previous)}
           help=${t("training.roll_back_help", current)}
-          path="model/rollback"
-          body=${{ release: current.id }}
-          reload=${reload}
+          path="rollback"
+          body=${{ release: current.id, seen }}
+          ask=${ask}
         />`
     }
   <//>`;
 
+// The actions live here, so that their dialog and their outcome outlast the card that has offered them.
 function Model({ model, reload }) {
   const forecast = useForecast(model);
+  const [asked, ask] = useState(null);
+  const decide = (write, path, body) => write(`api/v1/organize/model/${path}`, body).finally(reload);
+  const [post, { busy, error, cancel }] = useWrite(decide);
   const Training = model.training?.phase ? Progress : Start;
   return html`
-    ${model.current && html`<${Current} model=${model} reload=${reload} />`}
-    ${model.vote && html`<${NewestVote} model=${model} reload=${reload} />`}
-    <${Training} model=${model} forecast=${forecast} reload=${reload} />`;
+    ${model.current && html`<${Current} model=${model} ask=${ask} />`}
+    ${model.vote && html`<${NewestVote} model=${model} ask=${ask} />`}
+    <${Training} model=${model} forecast=${forecast} ask=${ask} post=${post} busy=${busy} />
+    <${Failure} error=${error} />
+    ${
+      asked &&
+      html`
+        <${Confirm}
+          title=${asked.title}
+          action=${asked.label}
+          onConfirm=${(write) => decide(write, asked.path, asked.body).then(cancel)}
+          onClose=${() => ask(null)}
+        >
+          <p>${asked.help}</p>
+        <//>`
+    }`;
 }
 
 function View() {

@@ -7,8 +7,9 @@ import { useRef, useState } from "../../vendor/htm-preact.js";
 // a standby says at once why it cannot decide.
 export const organize = async (path, body) => (await ask(`api/v1/organize/${path}`, { body })).json();
 
-// Polls what `load` returns. Returns `{ data }` or `{ error }` for `Asked`, and a function that loads it at once.
-export function useLoaded(load) {
+// Polls what `load` returns, and at once when `inputs` change. Returns `{ data }` or `{ error }` for `Asked`, and a
+// function that loads it at once.
+export function useLoaded(load, inputs = []) {
   const [answer, setAnswer] = useState({});
   const newest = useRef(0);
   async function reload() {
@@ -21,6 +22,6 @@ export function useLoaded(load) {
     const keepsView = outcome.error && document.querySelector("dialog[open]");
     if (request === newest.current && !keepsView) setAnswer(outcome);
   }
-  usePolling(reload, []);
+  usePolling(reload, inputs);
   return [answer, reload];
 }
