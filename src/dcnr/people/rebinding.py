@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 from dcnr.documents.content.excerpts import Span
@@ -16,36 +18,59 @@ _LEAST_FIT = 0.4
 """Least share of the wanted terms that a successor has. A reviewer checks it, so a wrong one costs less than a missed one."""
 _SAME_HEADING = 0.3
 """Bonus of a passage that stands under the changed one's heading."""
+_STOOD_BESIDE = 0.3
+"""Penalty of a passage that the changed one's edition had too. It was not written in that one's place."""
+_TOPIC_WEIGHT = 2
+"""Weight of the terms that the correction is about, against that of all terms of the changed passage."""
 _SPANS_MOST = 40
 """Most spans of a passage in a log entry."""
 _UNCHANGED: dict[str, Any] = {"changes": [], "references": None}
 
 
-@dataclass(slots=True)
+@dataclass
 class Change:
     """The search for the successor of a passage that no document has any more."""
 
-    answer: str
-    """The correction's answer, which stands in for the passage if that is not stored any more."""
+    correction: RatedExample
+    """The correction, whose answer stands in for the passage if that is not stored any more."""
     old: Passage | None = None
     lineage: str = ""
     """The document that had the passage; '' = it is unknown, so all are searched."""
+    beside: frozenset[str] = frozenset()
+    """Ids of the passages of the editions that had the passage."""
     after: int = 0
     """Only documents that were approved after this log entry are searched."""
     new: Passage | None = None
     date: str = ""
     """The date of the successor's document."""
-    _fit: float = _LEAST_FIT
-    _wanted: set[str] = field(default_factory=set)
+    _rank: float = 0.0
+
+    @cached_property
+    def _wanted(self) -> set[str]:
+        return set(terms(self.old.text if self.old else self.correction.chosen))
+
+    @cached_property
+    def _topic(self) -> dict[str, float]:
+        """The weights of the terms that the old passage shares with the correction. One that many of its sentences have weighs less."""
+        text = self.old.text if self.old else ""
+        counts = Counter(term for start, end in sentences(text) for term in set(terms(text[start:end])))
+        own = terms(f"{self.correction.prompt[-1]['content']} {self.correction.chosen}")
+        return {term: 1 / counts[term] for term in own if term in counts}
 
     def consider(self, passage: Passage, passage_terms: set[str], date: str) -> None:
-        """Takes a passage as the successor if it fits better than those before."""
-        self._wanted = self._wanted or set(terms(self.old.text if self.old else self.answer))
-        fit = len(self._wanted & passage_terms) / max(len(self._wanted), 1)
-        if self.old and self.old.heading and self.old.heading == passage.heading:
-            fit += _SAME_HEADING
-        if fit > self._fit:
-            self.new, self.date, self._fit = passage, date, fit
+        """Takes a passage as the successor if it fits better than those before. A new edition may be cut at other places, so the
+        passage with the correction's topic outranks the one with the rest of the old text."""
+        of_text = len(self._wanted & passage_terms) / max(len(self._wanted), 1)
+        found = sum(weight for term, weight in self._topic.items() if term in passage_terms)
+        of_topic = found / sum(self._topic.values()) if self._topic else of_text
+        bonus = 0.0
+        if passage.id in self.beside:
+            bonus = -_STOOD_BESIDE
+        elif self.old and self.old.heading and self.old.heading == passage.heading:
+            bonus = _SAME_HEADING
+        rank = (of_text + _TOPIC_WEIGHT * of_topic) / (1 + _TOPIC_WEIGHT) + bonus
+        if max(of_text, of_topic) + bonus > _LEAST_FIT and (self.new is None or rank > self._rank):
+            self.new, self.date, self._rank = passage, date, rank
 
     def spans(self, before: tuple[Span, ...]) -> list[list[int]]:
         """Returns the sentences of the successor, except those that the old passage had outside of the spans ``before``."""

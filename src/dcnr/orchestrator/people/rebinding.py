@@ -156,12 +156,16 @@ class Rebinding:
             correction = state.by_id[key.id]
             if (example := await self._example(correction)) is None:
                 continue
-            changes = {id: Change(example.chosen, *earlier.get(id, (None, ""))) for id in ids}
+            changes = {id: Change(example, *earlier.get(id, (None, "")), self._beside(id)) for id in ids}
             for id in (old for old, new in correction.changes if not new and old in changes):
                 changes[id].lineage, changes[id].after = "", max(correction.revised_at, self._checked_at)
             searches[key] = example, changes
         await self._find_successors([change for _, changes in searches.values() for change in changes.values()])
         return {key: rebinding(example, changes) for key, (example, changes) in searches.items()}
+
+    def _beside(self, id: str) -> frozenset[str]:
+        """Returns the ids of the passages of the versions that have this one."""
+        return frozenset().union(*(indexed.citable for indexed in self._indexed.values() if id in indexed.citable))
 
     async def _find_successors(self, changes: list[Change]) -> None:
         """Shows passages to the changes, beginning with the document that has changed last."""
