@@ -85,8 +85,6 @@ EXTRA = {
     # The same letters of a name can be spelled in two ways. Messages name options as a shell needs them.
     "dcnr.training.columns": {"unicodedata", "shlex"},
     "dcnr.session.numbering": {"shlex"},
-    # The category and the name of a character in a file.
-    "dcnr.model.invisible": {"re", "unicodedata"},
     # Control characters in a document, and whether its date exists.
     "dcnr.documents.content.passages": {"re", "datetime"},
     # Dates and sentences in a document. The word lists are constants that come with the package.

@@ -25,6 +25,7 @@ POLISH = "Gdzie są łodzie? Środa, źródło"
         ("euc-jp", b"\xad\xa1\xc7\xaf", "①年"),
         ("iso-8859-9", TURKISH.encode("cp1254"), TURKISH),
         ("windows-874", "ค่าสมาชิก".encode("cp874"), "ค่าสมาชิก"),
+        ("tis-620", "วันจันทร์".encode("cp874"), "วันจันทร์"),
         ("iso-8859-8-i", "דמי החבר".encode("iso8859-8"), "דמי החבר"),
         ("us-ascii", b"5 \x80", "5 €"),
         ("gb2312", "5 € 镕".encode("gb18030"), "5 € 镕"),

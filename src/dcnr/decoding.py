@@ -23,12 +23,13 @@ _BYTE_ORDER_MARKS = {
 _WIDE = ("utf-16", "utf-32")
 _SUPERSETS = {"gbk": "gb18030", "euc_jp": "euc_jis_2004"}
 """Python's codecs that lack characters which browsers read, with the codecs that have them."""
-_DOUBLE_BYTE = ("gb18030", "big5hkscs", "cp932", "cp949", "euc_jis_2004")
+_LIKE_UTF8 = ("gb18030", "big5hkscs", "cp932", "cp949", "euc_jis_2004", "cp874")
 _CHANCE_CHARACTERS = 4
-"""Up to this many characters of a double-byte encoding are valid UTF-8 by chance often enough to trust the label."""
+"""So few characters in one of :data:`_LIKE_UTF8` may be valid UTF-8 by chance, so their label is trusted."""
 _CHARACTERS_PER_NUL = 30
-"""A decoded file with more than one NUL in this many characters is binary."""
+"""A decoded file with several NULs, more than one in this many characters, is binary."""
 _CONTROL = re.compile(rb"[\x00-\x08\x0e-\x1a\x1c-\x1f]")
+_END_OF_DOS_FILE = b"\x1a"
 _JIS_RUN = re.compile(rb"\x1b(\$[@B]|\([BJI])([^\x1b]*)")
 
 
@@ -43,16 +44,20 @@ def encoding_of(blocks: Iterable[bytes], label: str = "") -> str:
     for mark, encoding in _BYTE_ORDER_MARKS.items():
         if start.startswith(mark):
             return encoding
-    # UTF-16 of most alphabets is also valid UTF-8, full of control characters.
-    if has_control(start[:SAMPLE_BYTES]) and (encoding := _detected(start)).startswith(_WIDE):
-        return encoding
     characters, invalid_bytes, sample = _scan(chain([start], blocks))
+    start = start[:SAMPLE_BYTES]
+    is_binary = has_control(start.rstrip(_END_OF_DOS_FILE))
+    # In UTF-16 of most alphabets, every second byte is below the space, and the whole may be valid UTF-8.
+    may_be_wide = is_binary and sum(byte < ord(" ") for byte in start) > len(start) / 3
+    if may_be_wide and (encoding := _detected(start)).startswith(_WIDE):
+        return encoding
     declared = _codec_of(label)
-    if characters and characters >= invalid_bytes:
-        return declared if declared in _DOUBLE_BYTE and characters <= _CHANCE_CHARACTERS else UTF8
-    if not invalid_bytes:  # ASCII, which only a 7-bit encoding reads differently.
-        return UTF8 if declared.startswith(_WIDE) else declared
-    return _detected(sample) if declared == UTF8 else declared
+    if invalid_bytes and declared == UTF8:  # Older encodings have few valid sequences of UTF-8, and only by chance.
+        return UTF8 if is_binary or characters >= invalid_bytes else _detected(sample)
+    if invalid_bytes or (declared in _LIKE_UTF8 and characters <= _CHANCE_CHARACTERS):
+        return declared
+    # The label of ASCII matters for 7-bit encodings, such as ISO-2022-JP.
+    return UTF8 if characters or declared.startswith(_WIDE) else declared
 
 
 def decoded(data: bytes, label: str = "", errors: str = "strict") -> tuple[str, str]:
@@ -62,7 +67,7 @@ def decoded(data: bytes, label: str = "", errors: str = "strict") -> tuple[str, 
     bytes become U+FFFD instead, as in browsers.
     """
     encoding = encoding_of([data], label)
-    note = guess_note(encoding) if encoding != _codec_of(label) else ""
+    note = "" if is_unicode(encoding) or encoding == _codec_of(label) else f"its encoding was guessed as {encoding}"
     if encoding == "iso2022_jp":
         data, encoding = _JIS_RUN.sub(_as_euc, data), _SUPERSETS["euc_jp"]
     try:
@@ -70,26 +75,32 @@ def decoded(data: bytes, label: str = "", errors: str = "strict") -> tuple[str, 
     except UnicodeDecodeError as error:
         if errors == "strict" and not label:
             line = data[: error.start].decode(encoding, "replace").count("\n") + 1
-            raise InvalidData(f"line {line}: {undecodable(error)}", reason_code="file_encoding") from error
+            raise InvalidData(
+                f"line {line}: {undecodable(error.object[error.start])}", reason_code="file_encoding"
+            ) from error
         text, note = (
             data.decode(encoding, "replace"),
             f"some of its bytes are not {encoding.upper()}, and were replaced",
         )
-    if errors == "strict" and text.count("\0") > len(text) / _CHARACTERS_PER_NUL:
+    if errors == "strict" and text.count("\0") > 1 + len(text) / _CHARACTERS_PER_NUL:
         raise InvalidData("it is no text, or its encoding is unknown: save it as UTF-8", reason_code="file_encoding")
     return text.removeprefix("\ufeff"), note
 
 
-def guess_note(encoding: str) -> str:
-    """Returns the note for a file without a label that was read in ``encoding``; '' for the forms of Unicode."""
-    return "" if encoding.startswith("utf") else f"its encoding was guessed as {encoding}"
+def is_unicode(encoding: str) -> bool:
+    return encoding.startswith("utf")
 
 
-def undecodable(error: UnicodeDecodeError) -> str:
-    """Returns the message, with advice, for bytes that are invalid in the encoding of their file."""
+def encoding_note(encoding: str) -> str:
+    """Names the encoding of a dataset's file, which has no label, for the user."""
+    return encoding.upper() if is_unicode(encoding) else f"{encoding} (guessed; if letters are wrong, save it as UTF-8)"
+
+
+def undecodable(byte: int) -> str:
+    """Returns the message, with advice, for a byte that is invalid in the encoding of its file."""
     return (
-        f"found the byte {error.object[error.start]:#04x}, which is invalid in the file's encoding. The file is "
-        "damaged, mixes encodings, or is no text: save it as UTF-8"
+        f"found the byte {byte:#04x}, which is invalid in the file's encoding. The file is damaged, mixes encodings, "
+        "or is no text: save it as UTF-8"
     )
 
 
@@ -107,6 +118,8 @@ def _scan(blocks: Iterable[bytes]) -> tuple[int, int, bytes]:
     characters = invalid_bytes = 0
     sample = bytearray()
     for block in blocks:
+        if block.isascii():
+            continue
         text = decoder.decode(block)
         characters += len(text) - len(text.encode("ascii", "ignore"))
         invalid_bytes += len(block) - len(text.encode())

@@ -265,7 +265,7 @@ def test_membership_lines_are_of_peers_that_were_lost(monkeypatch: pytest.Monkey
 @pytest.mark.trial
 def test_csv_lines_compare_with_pyarrow_in_time_and_memory() -> None:
     found = {line["figure"]: line for line in data.tables(1, rows=50_000)}
-    assert list(found) == ["csv_time", "csv_time_without_pyarrow", "csv_memory", "csv_memory_without_pyarrow"]
+    assert list(found) == ["csv_time", "csv_memory"]
     for line in found.values():
         assert set(line) == {"figure", "value", "unit", "against", "goal", "holds", "samples"}
         (mine,), (theirs,) = line["samples"].values()

@@ -171,27 +171,17 @@ def test_a_wrong_file_is_wrong_usage_and_names_file_and_key(file: Path, text: st
     assert said in result.stderr
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le"])
-def test_the_file_may_be_saved_in_every_unicode_encoding(file: Path, encoding: str) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "cp1252"])
+def test_the_file_may_be_saved_in_every_usual_encoding(file: Path, encoding: str) -> None:
     file.write_bytes("# größer\r\n[train]\r\nlr = 0.5\r\n".encode(encoding))
     assert shown("--config", file)["dcnr train --lr"] == (0.5, f"file {file}:3")
 
 
-def test_a_file_in_an_older_encoding_is_named(file: Path) -> None:
-    file.write_bytes("# größer".encode("cp1252"))
+def test_a_damaged_file_is_named(file: Path) -> None:
+    file.write_bytes("# größer\n".encode() + b"\xff")
     result = dcnr("nodes", "--config", file)
     assert result.exit_code == 2
-    assert "an older encoding, such as Windows-1252): save the file as UTF-8" in result.stderr
-
-
-def test_invisible_characters_are_named_with_their_lines(file: Path) -> None:
-    file.write_text('# a\u00a0remark\n[train]\nname = "a\u00a0b"\nlr =\u00a00.5\n\u200bsteps = 3\n')
-    result = dcnr("nodes", "--config", file)
-    assert result.exit_code == 2
-    assert re.findall(r"line (\d), column \d+: found the invisible character (\S+)", result.stderr) == [
-        ("4", "U+00A0"),
-        ("5", "U+200B"),
-    ]
+    assert "line 2: found the byte 0xff" in result.stderr
 
 
 def test_all_wrong_keys_are_named(file: Path) -> None:

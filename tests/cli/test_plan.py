@@ -158,7 +158,7 @@ def test_a_plan_for_people(tmp_path: Path) -> None:
     ("text", "code", "expected"),
     [
         ("", 2, "expected a list"),
-        ("- {name: a, memory:\u00a01GiB, gflops: 5}", 2, "line 1, column 20: found the invisible character U+00A0"),
+        ("- {name: a, memory:\u00a01GiB, gflops: 5}", 2, r"memory:\xa01GiB"),
         ("- {name: a, memory: 1GiB}", 2, "PNode 1: found {'name': 'a', 'memory': '1GiB'}, expected a memory"),
         ("- {name: a, memory: 1GiB, gflops: -1}", 2, "gflops above 0"),
         ("- {name: a, memory: 1GiB, gflop: 5}", 2, "unknown key 'gflop'"),

@@ -23,12 +23,8 @@ def read(path: Path, content: str, **options: object) -> Table:
     return read_tables([[path]], TableOptions(**options))[0]
 
 
-@pytest.mark.parametrize("arrow_bytes", [0, 1 << 20])
 class TestMarksThatMaySeparateThousands:
-    def test_they_may_separate_thousands(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arrow_bytes: int
-    ) -> None:
-        monkeypatch.setattr(csv_file, "ARROW_BYTES", arrow_bytes)
+    def test_they_may_separate_thousands(self, tmp_path: Path) -> None:
         path = tmp_path / "a.csv"
         content = "Preis;Jahr\n999;2020\n1.234;2021\n12.345;2022\n"
         with pytest.raises(InvalidData, match=r"'Preis': found '1.234', which may be .* separator of thousands"):
@@ -37,23 +33,14 @@ class TestMarksThatMaySeparateThousands:
         assert found["Preis"].tolist() == pytest.approx([999, 1.234, 12.345])
 
     @pytest.mark.parametrize("other", ["0.5", "1.25", "12.3456"])
-    def test_another_number_tells_that_they_are_decimal_marks(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arrow_bytes: int, other: str
-    ) -> None:
-        monkeypatch.setattr(csv_file, "ARROW_BYTES", arrow_bytes)
+    def test_another_number_tells_that_they_are_decimal_marks(self, tmp_path: Path, other: str) -> None:
         found = read(tmp_path / "a.csv", f"x;y\n1.234;{other}\n2.345;3\n").arrays
         assert found["x"].tolist() == pytest.approx([1.234, 2.345])
 
-    def test_so_does_a_number_of_four_digits(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arrow_bytes: int
-    ) -> None:
-        monkeypatch.setattr(csv_file, "ARROW_BYTES", arrow_bytes)
+    def test_so_does_a_number_of_four_digits(self, tmp_path: Path) -> None:
         assert read(tmp_path / "a.csv", "x;y\n1.234;1\n2345;3\n").arrays["x"].tolist() == pytest.approx([1.234, 2345])
 
-    def test_so_does_one_that_was_read_long_before(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arrow_bytes: int
-    ) -> None:
-        monkeypatch.setattr(csv_file, "ARROW_BYTES", arrow_bytes)
+    def test_so_does_one_that_was_read_long_before(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(csv_file, "ROWS_AT_ONCE", 1)
         found = read(tmp_path / "a.csv", "x;y\n2345;1\n1.234;3\n").arrays
         assert found["x"].tolist() == pytest.approx([2345, 1.234])
@@ -68,26 +55,17 @@ class TestMarksThatMaySeparateThousands:
             ("a.csv", 'x,y\n"1,350",1\n980,3\n'),
         ],
     )
-    def test_with_every_separator(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arrow_bytes: int, name: str, content: str
-    ) -> None:
-        monkeypatch.setattr(csv_file, "ARROW_BYTES", arrow_bytes)
+    def test_with_every_separator(self, tmp_path: Path, name: str, content: str) -> None:
         with pytest.raises(InvalidData, match=r"line 2, column 'x': found '.*', .* separators? of thousands"):
             read(tmp_path / name, content)
 
-    def test_a_comma_is_a_decimal_mark_on_request(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arrow_bytes: int
-    ) -> None:
-        monkeypatch.setattr(csv_file, "ARROW_BYTES", arrow_bytes)
+    def test_a_comma_is_a_decimal_mark_on_request(self, tmp_path: Path) -> None:
         content = "x;y\n1,350;1\n15,000;2\n"
         assert read(tmp_path / "a.csv", content, dtypes={"x": "float64"}).arrays["x"].tolist() == [1.35, 15]
         with pytest.raises(InvalidData, match="separator of thousands"):
             read(tmp_path / "a.csv", content, dtypes={"x": "int64"})
 
-    def test_other_files_of_the_dataset_can_tell(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arrow_bytes: int
-    ) -> None:
-        monkeypatch.setattr(csv_file, "ARROW_BYTES", arrow_bytes)
+    def test_other_files_of_the_dataset_can_tell(self, tmp_path: Path) -> None:
         paths = [tmp_path / name for name in ("a.csv", "b.csv", "c.tsv")]
 
         def values(*contents: str) -> list[float]:
@@ -243,7 +221,7 @@ def test_the_index_of_pandas_is_left_out(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "found"),
     [
-        (b"PK\x03\x04\x14\x00\x06\x00", "an Excel workbook"),
+        (b"PK\x03\x04\x14\x00\x06\x00", "a zip archive, as are Excel workbooks.*CSV UTF-8"),
         (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "an old Excel workbook"),
         (b"PAR1", "a parquet file"),
         (b"\n<!DOCTYPE html>\n<html>", "a web page"),

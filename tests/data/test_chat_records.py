@@ -264,8 +264,8 @@ def with_message(**message: object) -> str:
         ("a.jsonl", lines(*turns("Hi there, you", "Ho")), "line 1: .*This is a single message"),
         (
             "a.jsonl",
-            lines(GOOD, {"prompt": "Größe", "completion": ""}).encode("cp1252"),
-            "line 2: found the byte 0xf6.*Windows-1252",
+            lines(GOOD, {"prompt": "Größe", "completion": "#"}).encode().replace(b"#", b"\xf6"),
+            "line 2: found the byte 0xf6.*--invalid-utf8 replace",
         ),
         ("a.jsonl", lines(GOOD) + '{"prompt": "\\ud83d", "completion": ""}', "line 2: .*half of a pair of surrogates"),
         ("a.jsonl.gz", gzip.compress(lines(GOOD).encode())[:-9], "damaged or incomplete"),
@@ -274,8 +274,8 @@ def with_message(**message: object) -> str:
         ("a.json", json.dumps({"question": {"0": "Hi"}, "answer": {"0": "Ho"}}), r"to_json\(orient='records'\)"),
         (
             "a.csv",
-            "Frage;Antwort\nWo ist es?;Hier\nq;a\n",
-            "line 1: .*'Frage', 'Antwort'.*--column prompt=NAME --column completion=NAME",
+            "Anliegen;Auskunft\nWo ist es?;Hier\nq;a\n",
+            "line 1: .*'Anliegen', 'Auskunft'.*--column prompt=NAME --column completion=NAME",
         ),
         ("a.csv", "Where is it?,Here\nWho is it?,Me\n", "begins with a line that names its columns"),
         ("a.csv", "question,answer,response\nHi,Ho,He\n", "'answer', 'response'.*--column completion=answer"),
@@ -289,7 +289,7 @@ def with_message(**message: object) -> str:
         ("a.csv", "question,answer\nHi,First line\nsecond line\n", "line 3: found 1 field in 'second line'"),
         ("a.csv", 'question,answer\nHi,"Open\nHa,He\nHu,Ho\n', "line 2: the row cannot be read.*quotation mark"),
         ("a.csv", "question,answer\nHi,Ho\n,More\n", "line 3: 'question' is empty, but there is an answer"),
-        ("a.csv", "question,answer\nПривет,Здравствуйте\n".encode("cp1251"), "line 2: .*not UTF-8"),
+        ("a.csv", "question,answer\nПривет,".encode() + b"\xff", "line 2: found the byte 0xff"),
         ("a.csv", separated([{"messages": str(turns("Hi", "Ho"))}]), "line 2: .*json.dumps"),
         (
             "a.parquet",
@@ -305,6 +305,16 @@ def test_a_bad_record_is_named(tmp_path: Path, name: str, content: str | bytes, 
         list(read_conversations([path], {}))
     assert str(caught.value).startswith(str(path))
     assert is_chat([path], {}) or name.endswith(".gz")
+
+
+@pytest.mark.parametrize("name", ["a.csv", "a.jsonl"])
+def test_examples_in_an_older_encoding_keep_their_letters(tmp_path: Path, name: str) -> None:
+    record = {"question": "Gdzie są łodzie?", "answer": "W hangarze."}
+    text = separated([record]) if name == "a.csv" else lines(record)
+    notes: dict[str, str] = {}
+    (conversation,) = read_conversations([saved(tmp_path / name, text.encode("cp1250"))], {}, notes=notes)
+    assert list(conversation.messages) == turns(*record.values())
+    assert "cp1250 (guessed" in notes["read as"]
 
 
 def test_a_workbook_is_refused_with_how_to_save_it(tmp_path: Path) -> None:
@@ -351,8 +361,8 @@ def test_json_files_named_like_splits_are_splits() -> None:
 @pytest.mark.parametrize(
     ("name", "content", "expected"),
     [
-        ("a.csv", "Nr,Frage,Antwort\n1,Wo?,Hier\n2,Wer?,Ich\n", True),
-        ("a.csv", "Frage,Antwort,Punkte\nWo?,Gleich hier vorn,0.5\n", True),
+        ("a.csv", "Nr,Anliegen,Auskunft\n1,Wo?,Hier\n2,Wer?,Ich\n", True),
+        ("a.csv", "Anliegen,Auskunft,Punkte\nWo?,Gleich hier vorn,0.5\n", True),
         ("a.csv", "question,answer\n", True),
         ("a.jsonl", lines({"turns": turns("Hi", "Ho")}), True),
         ("a.csv", "input,output\n1,2\n2,4\n", False),

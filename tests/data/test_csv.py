@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import csv
 import datetime
-import io
 import shlex
 from decimal import Decimal
 from pathlib import Path
@@ -12,15 +10,15 @@ from pathlib import Path
 import numpy as np
 import pyarrow as pa
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 from pyarrow import parquet
 
-from dcnr.data.tables import csv_file, dialect, encoding
+from dcnr.data import text_files
+from dcnr.data.documents import csv_reader
+from dcnr.data.tables import dialect
 from dcnr.data.tables.files import Table, read_table, read_tables
 from dcnr.data.tables.prepare import prepare_columns, prepare_tables, table_of
 from dcnr.data.tables.series import TableOptions
-from dcnr.errors import DCNRError, InvalidData, UsageError
+from dcnr.errors import InvalidData, UsageError
 from dcnr.training.dataset import Manifest
 
 pytestmark = pytest.mark.portable
@@ -99,31 +97,33 @@ class TestForms:
         with pytest.raises(InvalidData, match=r"found a line of 1,000 characters or more"):
             read(tmp_path, "x" * 5000)
 
-    @pytest.mark.parametrize("arrow", [False, True])
-    def test_windows_1252_is_read_with_a_note(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arrow: bool
-    ) -> None:
-        monkeypatch.setattr(csv_file, "ARROW_BYTES", 0 if arrow else 1 << 20)
-        monkeypatch.setattr(encoding, "READ_BYTES", 64)
+    def test_windows_1252_is_read_with_a_note(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setattr(text_files, "READ_BYTES", 64)
         late = "n;Ort\r\n" + "1;Bonn\r\n" * 200 + "2;Köln\r\n3;„Mühle“ 5 €\r\n"
         found = read(tmp_path, late.encode("cp1252"), classes=("Ort",))
         assert found.labels == {"Ort": ("Bonn", "Köln", "„Mühle“ 5 €")}
-        assert "Windows-1252 (assumed" in found.notes["read as"]
-        assert "Windows" not in read(tmp_path, late, classes=("Ort",)).notes["read as"]
+        assert "cp1252 (guessed" in found.notes["read as"]
+        assert "guessed" not in read(tmp_path, late, classes=("Ort",)).notes["read as"]
         same(read(tmp_path, "Größe,y\n1,2\n".encode("cp1252")), Größe=np.array([1]), y=np.array([2]))
+
+    @pytest.mark.parametrize(
+        ("label", "encoding"), [("Gdzie są łodzie?", "cp1250"), ("Москва", "cp1251"), ("東京都", "shift_jis")]
+    )
+    def test_a_table_has_the_letters_that_it_has_as_a_document(self, tmp_path: Path, label: str, encoding: str) -> None:
+        content = f"n,city\n1,{label}\n".encode(encoding)
+        assert read(tmp_path, content, classes=("city",)).labels == {"city": (label,)}
+        assert label in "".join(block.text for block in csv_reader.read_csv(content).blocks)
 
     @pytest.mark.parametrize(
         "content",
         [
-            "n,city\n1,Москва\n".encode("cp1251"),
-            "n,city\n1,東京都\n".encode("shift_jis"),
             "n,city\n1,Köln\n".encode("cp1252") + "2,Mühle\n".encode(),
             b"n,city\n1,K\xf6ln\x00\x01\n",
         ],
     )
-    def test_another_encoding_is_named(self, tmp_path: Path, content: bytes) -> None:
+    def test_mixed_encodings_and_binary_data_are_refused(self, tmp_path: Path, content: bytes) -> None:
         with pytest.raises(
-            InvalidData, match=r"a\.csv: line 2: found the byte 0x.., which is not UTF-8.*save it as UTF-8"
+            InvalidData, match=r"a\.csv: line 2: found the byte 0x.., which is invalid.*save it as UTF-8"
         ):
             read(tmp_path, content)
 
@@ -389,83 +389,3 @@ class TestArrays:
             "first row": "x = [16777217, 16777218, 16777219, 16777220, 16777221, 16777222, 16777223, 16777224, ... (10 in all)], "
             "y = 0.1, z = 3",
         }
-
-
-CELLS = st.one_of(
-    st.integers(-(2**70), 2**70).map(str),
-    st.integers(-30, 30).map(str),
-    st.floats().map(repr),
-    st.floats(width=16).map(str),
-    st.text("0123456789+-.eExXa,;'\" _%", max_size=6),
-    st.sampled_from(
-        ["", "NaN", "true", "False", "inf", "1e400", "1,5", "1.234", "0x1F", "a\nb", 'say "a"', " 7 ", "\u00e4"]
-    ),
-)
-
-
-class TestPyarrow:
-    """Both ways to read a file give the same result, errors included."""
-
-    @pytest.mark.trial
-    @settings(max_examples=150, deadline=None)
-    @given(
-        columns=st.lists(
-            st.one_of(
-                st.lists(st.integers(-(2**40), 2**40).map(str), min_size=4, max_size=4),
-                st.lists(st.floats(width=32).map(str), min_size=4, max_size=4),
-                st.lists(CELLS, min_size=4, max_size=4),
-            ),
-            min_size=1,
-            max_size=4,
-        ),
-        separator=st.sampled_from(",;\t"),
-        end=st.sampled_from(["\n", "\r\n"]),
-        quoting=st.sampled_from([csv.QUOTE_MINIMAL, csv.QUOTE_ALL]),
-        encoding=st.sampled_from(["utf-8", "utf-8-sig", "utf-16"]),
-        spaces=st.sampled_from(["", "", "", " "]),
-        missing=st.sampled_from(["refuse", "drop", "zero"]),
-        classes=st.sampled_from([(), ("a",)]),
-    )
-    def test_equals_python(
-        self,
-        tmp_path_factory: pytest.TempPathFactory,
-        columns: list[list[str]],
-        separator: str,
-        end: str,
-        quoting: int,
-        encoding: str,
-        spaces: str,
-        missing: str,
-        classes: tuple[str, ...],
-    ) -> None:
-        text = io.StringIO(newline="")
-        writer = csv.writer(text, delimiter=separator, lineterminator=end, quoting=quoting)  # type: ignore[arg-type]
-        writer.writerow("abcd"[: len(columns)])
-        writer.writerows(zip(*columns, strict=True))
-        path = tmp_path_factory.getbasetemp() / "same.csv"
-        path.write_bytes(text.getvalue().replace(separator, separator + spaces).encode(encoding))
-        options = TableOptions(missing=missing, classes=classes)
-        results = []
-        for size in (1 << 60, 0):
-            with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(csv_file, "ARROW_BYTES", size)
-                try:
-                    found = read_table([path], options)
-                    results.append(
-                        [(name, str(a.dtype), a.tobytes()) for name, a in found.arrays.items()]
-                        + [found.labels, found.notes]
-                    )
-                except DCNRError as error:
-                    results.append([type(error), str(error)])
-        assert results[0] == results[1]
-
-    def test_it_reads_plain_files(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Otherwise the comparison would compare Python with itself."""
-
-        def fail(*_: object) -> None:
-            raise AssertionError
-
-        monkeypatch.setattr(csv_file, "ARROW_BYTES", 0)
-        monkeypatch.setattr(csv_file, "_read_lines", fail)
-        same(read(tmp_path, "Mai\n\n" + PLAIN), x=X, y=Y)
-        same(read(tmp_path, "x.0;x.1;y\n5,1;3,5;0\n;;\n4,9;3,0;1\n".encode("utf-16")), x=X, y=Y)

@@ -1,4 +1,4 @@
-"""The scan that tells UTF-8 from Windows-1252 reads a large CSV file once."""
+"""The scan that detects the encoding reads a large CSV file once."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.data.tables import encoding
+from dcnr.data import text_files
 from dcnr.data.tables.dialect import dialect_of
 from dcnr.data.tables.files import read_tables
 from dcnr.data.tables.series import TableOptions
@@ -15,12 +15,12 @@ pytestmark = pytest.mark.portable
 
 
 def test_a_large_file_is_scanned_once_for_each_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    scanned, first_invalid = [], encoding._first_invalid
-    monkeypatch.setattr(encoding, "READ_BYTES", 64)
-    monkeypatch.setattr(encoding, "_first_invalid", lambda path: scanned.append(path) or first_invalid(path))
+    scanned, scan = [], text_files._read_encoding
+    monkeypatch.setattr(text_files, "READ_BYTES", 64)
+    monkeypatch.setattr(text_files, "_read_encoding", lambda path: scanned.append(path) or scan(path))
     path, text = tmp_path / "a.csv", "x,KIND\n" + "1.5,Käse\n2.5,Brot\n" * 20
     path.write_bytes(text.encode("cp1252"))
     read_tables([[path]], TableOptions(classes=("kind",)))
-    assert (dialect_of(path).encoding, scanned) == (encoding.WINDOWS, [path])
+    assert (dialect_of(path).encoding, scanned) == ("cp1252", [path])
     path.write_bytes(text.encode())
-    assert dialect_of(path).encoding == encoding.UTF8
+    assert dialect_of(path).encoding == "utf-8"

@@ -1,4 +1,4 @@
-"""Quotation marks in csv and tsv files: around cells, within them, and where they mean nothing. Both readers agree."""
+"""Quotation marks in csv and tsv files: around cells, within them, and where they mean nothing."""
 
 from __future__ import annotations
 
@@ -7,15 +7,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dcnr.data.tables import csv_file
 from dcnr.data.tables.files import Table, read_table
 from dcnr.data.tables.series import TableOptions
 from dcnr.errors import InvalidData
-
-
-@pytest.fixture(params=["python", "pyarrow"], autouse=True)
-def reader(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(csv_file, "ARROW_BYTES", 0 if request.param == "pyarrow" else 1 << 60)
 
 
 def read(folder: Path, content: str, name: str = "a.tsv", **options: object) -> Table:
@@ -70,15 +64,3 @@ def test_regular_marks_are_removed(tmp_path: Path) -> None:
     assert found.labels == {"c": ('"', "b\tc", 'say "a"')}
     assert "read as" in found.notes
     assert "quotation" not in found.notes["read as"]
-
-
-def test_a_large_file_with_regular_marks_is_read_by_pyarrow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also across the borders of the blocks in which the marks are examined."""
-    from dcnr.data.tables import arrow_csv
-
-    monkeypatch.setattr(csv_file, "ARROW_BYTES", 0)
-    monkeypatch.setattr(csv_file, "_read_lines", None)
-    content = 'x,c\n"1","say ""a"", b"\n2,""\n"3","b,c"\n'
-    for size in range(1, 12):
-        monkeypatch.setattr(arrow_csv, "EXAMINED_CHARACTERS", size)
-        np.testing.assert_array_equal(read(tmp_path, content, "a.csv").arrays["x"], [1, 2, 3])

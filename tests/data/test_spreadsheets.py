@@ -12,12 +12,14 @@ from openpyxl.comments import Comment
 from openpyxl.styles import Font, PatternFill
 from openpyxl.utils.datetime import MAC_EPOCH, WINDOWS_EPOCH
 
+from dcnr.data.chat.files import RecordFile
 from dcnr.data.documents import sheets
 from dcnr.data.documents.cell_colors import UNEXPLAINED
 from dcnr.data.documents.doubts import COLORED_CELLS, WHITE_TEXT
 from dcnr.data.documents.extraction import extract
 from dcnr.data.documents.number_formats import shown
 from dcnr.data.documents.reader import read_upload
+from dcnr.data.tables.dialect import dialect_of
 from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import InvalidData
 from tests.data.office_files import zipped
@@ -98,6 +100,18 @@ def test_number_formats(value, code, expected):
 )
 def test_csv_dialects(data):
     assert read("a.csv", data)[0] == ["Who: Zoë | Fee: 5,50"]
+
+
+def test_a_document_and_a_table_have_the_same_dialect(tmp_path):
+    for data, row in {
+        b"Size, cm;Weight, kg\n1,5;2,5\n3,5;4,5\n": ["1,5", "2,5"],
+        b'Fee\tSays\n5\t"Well\n6\tno"\n': ["5", '"Well'],
+    }.items():
+        (path := tmp_path / "a.csv").write_bytes(data)
+        file = RecordFile(path, {"prompt": dialect_of(path).header[0], "completion": dialect_of(path).header[1]})
+        (_, record), _ = file.records()
+        assert list(record.values()) == row
+        assert read("a.csv", data)[0][0] == " | ".join(f"{name}: {cell}" for name, cell in record.items())
 
 
 def test_csv_doubts():

@@ -413,15 +413,15 @@ class TestBadInput:
             prepare_text(write(tmp_path / "a.txt", SAMPLE), tokenizer="~nosuchuser/t.json")
 
     def test_binary_is_not_text(self, tmp_path: Path) -> None:
-        path = write(tmp_path / "image.png", b"\x89PNG\r\n" * 10)
+        path = write(tmp_path / "image.png", b"\x89PNG\r\n\x1a\n" * 10)
         with pytest.raises(
             InvalidData, match=r"image\.png: not valid UTF-8: 10 invalid sequences, the first at byte 0"
         ):
             prepare_text(path)
         with pytest.raises(InvalidData, match=r"image\.png"):
             prepare_text([write(tmp_path / "a.txt", SAMPLE), path])
-        with pytest.raises(InvalidData, match=r"2 invalid sequences, the first at byte 5 .* --invalid-utf8 replace"):
-            prepare_text(write(tmp_path / "b.txt", b"\xef\xbf\xbdab\xff..\xc3."))
+        with pytest.raises(InvalidData, match=r"2 invalid sequences, the first at byte 7 .* --invalid-utf8 replace"):
+            prepare_text(write(tmp_path / "b.txt", b"\xef\xbf\xbd\xc3\xa4ab\xff..\xc3."))
 
     def test_empty_files(self, tmp_path: Path) -> None:
         path = write(tmp_path / "sub" / "none.txt", "")

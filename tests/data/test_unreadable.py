@@ -14,7 +14,8 @@ from dcnr.roles.client import TOOLKIT
 
 PHOTO = b"\xff\xd8\xff\xe0\0\x10JFIF\0" + bytes(range(256)) * 9
 LETTER = "Grüße aus Köln, das Wetter ist schön.\n" * 20
-SAVED = "Save text in an older encoding as UTF-8: `iconv -f WINDOWS-1252 -t UTF-8 OLD > NEW`"
+DAMAGED = LETTER.encode() + b"\xff\n" * 9
+SAVED = "If the text is in an older encoding, save it as UTF-8: `iconv -f WINDOWS-1252 -t UTF-8 OLD > NEW`"
 
 
 def prepare(source: Path, **how: object) -> Prepared:
@@ -39,8 +40,8 @@ def test_all_are_named_at_once_or_left_out(tmp_path: Path) -> None:
         tmp_path / "mixed",
         a_txt=good(1),
         b_jpg=PHOTO,
-        c_txt=LETTER.encode("latin-1"),
-        d_txt=LETTER.encode("cp1252") * 2,
+        c_txt=DAMAGED,
+        d_txt=DAMAGED * 2,
         e_gz=gzip.compress(good(3))[:-9],
         f_txt=good(2),
     )
@@ -52,7 +53,7 @@ def test_all_are_named_at_once_or_left_out(tmp_path: Path) -> None:
         f"  {folder / name}" for name in ("b.jpg", "c.txt", "d.txt", "e.gz")
     ]
     assert "another kind of file, or damaged" in reasons[0]
-    assert "80 invalid sequences" in reasons[1]
+    assert "9 invalid sequences" in reasons[1]
     assert "may be incomplete" in reasons[3]
     assert convert.startswith(SAVED)
     assert "--invalid-utf8" not in str(caught.value), "it would make garbage of the photo"
@@ -70,12 +71,12 @@ def test_all_are_named_at_once_or_left_out(tmp_path: Path) -> None:
 
 
 def test_the_command_of_the_message_keeps_text_in_an_older_encoding(tmp_path: Path) -> None:
-    (tmp_path / "OLD").write_bytes(LETTER.encode("latin-1"))
+    (tmp_path / "OLD").write_bytes("„Spaß“ für".encode("cp1252")[1:])  # Half of it is valid UTF-8.
     with pytest.raises(InvalidData) as caught:
         prepare(tmp_path / "OLD")
     assert "--skip-unreadable" not in str(caught.value), "nothing would remain"
     subprocess.run(str(caught.value).split("`")[1], shell=True, check=True, cwd=tmp_path)
-    assert (tmp_path / "NEW").read_text(encoding="utf-8") == LETTER
+    assert (tmp_path / "NEW").read_text(encoding="utf-8") == "Spaß“ für"
 
 
 def test_one_among_others_has_its_own_message(tmp_path: Path) -> None:
@@ -98,7 +99,7 @@ def test_all_splits_are_searched(tmp_path: Path) -> None:
     clean, folder = tmp_path / "clean", tmp_path / "mixed"
     for number, split in enumerate(("train", "test")):
         write(clean / split, a_txt=good(number))
-        write(folder / split, a_txt=good(number), b_txt=LETTER.encode("latin-1") + bytes([number]))
+        write(folder / split, a_txt=good(number), b_txt=DAMAGED + bytes([number]))
     with pytest.raises(InvalidData, match=r"2 of 4 files .*\n.*train/b\.txt: .*\n.*test/b\.txt: "):
         prepare(folder)
     found = prepare(folder, skip_unreadable=True)

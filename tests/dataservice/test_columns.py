@@ -242,7 +242,7 @@ class TestBadFiles:
             ("a\n1.5\n-1e39\n", "line 3, column 'a': -1e39 is beyond float32"),
             ("a\n1.5\n1e400\n", "line 3, column 'a': 1e400 is beyond float32"),
             ('a\n"1\n2\n', "line 3: unexpected end of data"),
-            (b"a\n\x81\n", "line 2: found the byte 0x81, which is not UTF-8"),
+            (b"\xc3\xa4\n\x81\n", "line 2: found the byte 0x81, which is invalid"),
         ],
     )
     def test_csv(self, tmp_path: Path, text: str | bytes, reason: str) -> None:

@@ -472,7 +472,7 @@ def test_training_on_a_table_tells_what_was_left_out(run: Any, tmp_path: Path) -
 
 
 def test_invalid_text_can_be_replaced(run: Any, tmp_path: Path) -> None:
-    (tmp_path / "old.txt").write_bytes("na\xefve caf\xe9 ".encode("latin-1") * 99)
+    (tmp_path / "old.txt").write_bytes(("Größe ".encode() + b"na\xefve caf\xe9 ") * 99)
     options = ["data", "add", tmp_path / "old.txt", "--tokenizer", "bytes", "--json"]
     assert "198 invalid sequences" in run(*options).stderr
     result = run(*options, "--invalid-utf8", "replace")

@@ -190,7 +190,7 @@ REFUSED = {
     "text in quotes that is not one": f'"chat_template": {json.dumps(OWN)},\n"eos_token": "</s>",'.encode(),
     ".n in place of line breaks": json.dumps(OWN)[1:-1].encode(),
     "an error": b"{% for message in messages %}",
-    "bytes that are not UTF-8": b"\x80\x81",
+    "bytes that are not UTF-8": "Größe".encode() + b"\x81",
 }
 
 

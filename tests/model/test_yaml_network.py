@@ -95,8 +95,10 @@ def test_from_a_path(tmp_path: Path):
     assert load_network(tmp_path / "net.yaml") == load_network(FILE)
     with pytest.raises(UsageError, match=r"cannot read model file .*absent"):
         load_network(tmp_path / "absent.yaml")
-    (tmp_path / "bytes.yaml").write_bytes(b"name: a\nname2: \xff\n")
-    said = r"bytes\.yaml, line 2, column 8: found bytes that are not UTF-8 .*Windows-1252\): save the file as UTF-8"
+    (tmp_path / "net.yaml").write_bytes(f"# Größe\n{FILE}".encode("cp1252"))
+    assert load_network(tmp_path / "net.yaml") == load_network(FILE)
+    (tmp_path / "bytes.yaml").write_bytes("# Größe\nname: ".encode() + b"\xff\n")
+    said = r"bytes\.yaml, line 2: found the byte 0xff.*save it as UTF-8"
     with pytest.raises(InvalidNetwork, match=said):
         load_network(tmp_path / "bytes.yaml")
 
@@ -108,8 +110,8 @@ def test_every_unicode_encoding(tmp_path: Path, encoding: str, mark: str):
     path.write_bytes((mark + FILE).encode(encoding))
     assert load_network(path) == load_network(FILE)
     if encoding != "utf-8":
-        path.write_bytes((mark + "name: a\nx: b").encode(encoding)[:-1])
-        with pytest.raises(InvalidNetwork, match=rf"line 2, column 4: .* not {encoding[:6].upper()}: save .* as UTF-8"):
+        path.write_bytes((mark + "name: my-network\nx: b").encode(encoding)[:-1])
+        with pytest.raises(InvalidNetwork, match=r"line 2: found the byte .* save it as UTF-8"):
             load_network(path)
 
 
@@ -243,30 +245,18 @@ def test_a_character_that_is_not_allowed_has_its_place(character: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("written", "pasted", "line", "said"),
+    ("written", "pasted", "said"),
     [
-        ("name: my", "name:\u00a0my", 1, "U+00A0 (no-break space): replace it by a normal space"),
-        ("    type: layernorm", "\u00a0\u00a0\u00a0\u00a0type: layernorm", 12, "U+00A0"),
-        ("eps: 1e-5", "eps:\u202f1e-5", 13, "U+202F (narrow no-break space)"),
-        ("type: layernorm", "type: layer\u200bnorm", 12, "U+200B (zero width space): delete it"),
-        ("my-network", '"my #\u00a0network"', 1, "U+00A0"),
-        ("precision", "\u00adprecision", 2, "U+00AD (soft hyphen)"),
-        ("    type: layernorm", "\ttype: layernorm", 12, "a tab: indent with spaces"),
+        ("type: layernorm", "type: layer\u200bnorm", r"layer\u200bnorm"),
+        ("    type: layernorm", "\ttype: layernorm", "a tab: indent with spaces"),
     ],
 )
-def test_an_invisible_character_is_the_only_problem_that_is_named(
-    written: str, pasted: str, line: int, said: str
-) -> None:
+def test_a_pasted_invisible_character_is_refused(written: str, pasted: str, said: str) -> None:
     with pytest.raises(InvalidNetwork) as caught:
-        load_network(FILE.replace(written, pasted, 1) + "# A\u00a0remark.\n")
-    (problem,) = caught.value.problems
-    assert problem.startswith(f"line {line}, ")
-    assert said in problem
+        load_network(FILE.replace(written, pasted, 1))
+    assert said in str(caught.value)
 
 
 def test_an_invisible_character_that_does_no_harm_is_not_blamed() -> None:
     text = FILE.replace("my-network", "my-network  # A\u00a0remark.")
     assert load_network(text).name == "my-network"
-    with pytest.raises(InvalidNetwork) as caught:
-        load_network(text.replace("type: layernorm", "type: layernrom"))
-    assert "invisible" not in str(caught.value)

@@ -75,7 +75,7 @@ def add(
         ),
     ] = None,
     invalid_utf8: Annotated[
-        str, typer.Option("--invalid-utf8", help="Invalid UTF-8 in text: refuse, or replace (by U+FFFD).")
+        str, typer.Option("--invalid-utf8", help="Damaged UTF-8 in text: refuse, or replace (by U+FFFD).")
     ] = "refuse",
     dtype: Annotated[
         str,

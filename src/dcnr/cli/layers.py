@@ -227,21 +227,15 @@ def read(path: Path, contexts: Contexts) -> FileLayer:
     """Reads a config file. Raises :class:`ConfigError` with the file and key of every unknown key and invalid value."""
     import tomllib
 
-    from dcnr.model.file_encoding import decoded, undecodable
-    from dcnr.model.invisible import cleaned
+    from dcnr.decoding import decoded
+    from dcnr.errors import InvalidData
 
     try:
-        text = decoded(path.read_bytes()).replace("\r\n", "\n").replace("\r", "\n")
+        text = decoded(path.read_bytes())[0].replace("\r\n", "\n").replace("\r", "\n")
         document = tomllib.loads(text)
-    except UnicodeDecodeError as error:
-        raise ConfigError(f"config file {path} cannot be read: {undecodable(error)}") from error
     except OSError as error:
         raise ConfigError(f"config file {path} cannot be read: {error.strerror}") from error
-    except tomllib.TOMLDecodeError as error:
-        # TOML allows invisible characters only in comments and strings. The parser stops at the first one that is elsewhere.
-        invisibles = cleaned(text)[1]
-        if any(f"(at line {one.line}," in str(error) for one in invisibles):
-            raise ConfigError("\n".join(one.message(path) for one in invisibles)) from error
+    except (InvalidData, tomllib.TOMLDecodeError) as error:
         raise ConfigError(f"config file {path} cannot be read: {error}") from error
     # A command and its alias share one table.
     shared: dict[str, Any] = {name: {} for name in FIRST_NAMES}

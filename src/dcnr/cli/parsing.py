@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dcnr.config import GROUP_SECRET_DIGITS
+from dcnr.decoding import decoded
 from dcnr.errors import UsageError
 from dcnr.membership.invite import SCHEME, Invite, is_invite, parse_invite
-from dcnr.model.file_encoding import decoded
 from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
 from dcnr.system.addresses import hide_argument, parse_listen
@@ -34,12 +34,12 @@ def typed_invite(text: str) -> Invite:
 def read_invite(text: str) -> Invite:
     """An invite that was typed, or is in a file or in the standard input (-). Raises :class:`UsageError`, ``OSError``."""
     if text == "-":
-        return parse_invite(decoded(sys.stdin.buffer.read(), "replace"))
+        return parse_invite(decoded(sys.stdin.buffer.read(), errors="replace")[0])
     if is_invite("".join(text.split())):
         return typed_invite(text)
     if not os.path.isfile(text):
         raise UsageError(f"an invite begins with {SCHEME}, found {text[:40]!r}, which is no file either")
-    return parse_invite(decoded(Path(text).read_bytes(), "replace"))
+    return parse_invite(decoded(Path(text).read_bytes(), errors="replace")[0])
 
 
 def parse_group(code: str, lead: str | None) -> tuple[str, str]:

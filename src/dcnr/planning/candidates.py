@@ -9,12 +9,11 @@ from pathlib import Path
 
 import yaml
 
-from dcnr.errors import UsageError
+from dcnr.decoding import decoded
+from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import NetworkId, PeerId
 from dcnr.membership.reachability import is_local, networks_of
 from dcnr.membership.roster import reclaimable_bytes
-from dcnr.model.file_encoding import decoded
-from dcnr.model.invisible import cleaned
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Candidate, candidate
 from dcnr.protocol.messages import NodeInfo, ServingGpu
 from dcnr.system.sizes import duration, parse_size
@@ -29,23 +28,8 @@ HOME_UPLINK_BYTES_PER_S = 10e6 / 8
 def read_pnodes(file: Path) -> tuple[Candidate, ...]:
     """Read the hypothetical PNodes of ``dcnr plan --pnodes``: YAML entries with :data:`PNODES_KEYS`. Raises :class:`UsageError`."""
     try:
-        text = decoded(file.read_bytes())
-    except (OSError, UnicodeDecodeError) as error:
-        raise UsageError(f"{file}: {error}") from error
-    try:
-        return _parse_pnodes(file, text)
-    except UsageError as error:
-        visible, invisibles = cleaned(text)
-        if not invisibles:
-            raise
-        _parse_pnodes(file, visible)  # Its errors have another cause.
-        raise UsageError("\n".join(one.message(file) for one in invisibles)) from error
-
-
-def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
-    try:
-        entries = yaml.safe_load(text)
-    except (ValueError, RecursionError, yaml.YAMLError) as error:
+        entries = yaml.safe_load(decoded(file.read_bytes())[0])
+    except (OSError, InvalidData, ValueError, RecursionError, yaml.YAMLError) as error:
         raise UsageError(f"{file}: {' '.join(str(error).split())}") from error
     if not isinstance(entries, list) or not entries:
         raise UsageError(f"{file}: expected a list of {{name, memory, gflops}}")

@@ -8,14 +8,14 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dcnr.errors import UsageError
+from dcnr.decoding import decoded
+from dcnr.errors import InvalidData, UsageError
 from dcnr.huggingface import hub
 from dcnr.huggingface.gguf.importing import imported_template
 from dcnr.huggingface.gguf.modelfile import render_probes, shows_question
 from dcnr.huggingface.gguf.sources import GgufSource
 from dcnr.huggingface.small_files import read_bytes, read_json, read_template, template_in
 from dcnr.huggingface.sources import is_published
-from dcnr.model.file_encoding import marked_encoding
 from dcnr.roles.model_sources import outside_network
 
 if TYPE_CHECKING:
@@ -69,14 +69,13 @@ def _read(source: str, net: Client) -> str:
 
 
 def _in_file(path: Path) -> str:
-    """Reads a Jinja file, a JSON file with the field ``chat_template`` or a copy of that field, in UTF-8 or in the UTF-16 of PowerShell's redirection."""
+    """Reads a Jinja file, a JSON file with the field ``chat_template`` or a copy of that field."""
     if path.stat().st_size > _FILE_BYTES_MOST:
         raise _refusal(str(path), f"more than {_FILE_BYTES_MOST:,} bytes")
     data = read_bytes(path)
     try:
-        encoding, _ = marked_encoding(data)
-        text = data.decode(encoding).removeprefix("\ufeff")
-    except UnicodeDecodeError:
+        text, _ = decoded(data)
+    except InvalidData:
         raise _refusal(str(path), "bytes that are not UTF-8") from None
     if _WEB_PAGE.match(text):
         raise _refusal(str(path), "a web page in place of the raw file")

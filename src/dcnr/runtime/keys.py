@@ -17,10 +17,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from dcnr.config import GROUP_SECRET_DIGITS
+from dcnr.decoding import decoded
 from dcnr.errors import Unavailable
 from dcnr.ids import Sha256, sha256_of
 from dcnr.membership.identity import TLS_NAME
-from dcnr.model.file_encoding import decoded
 from dcnr.platform import files
 from dcnr.platform.durable import open_file, read_file, remove, sync_folder
 
@@ -64,7 +64,9 @@ def open_api_keys(path: Path) -> tuple[tuple[str, ...], bool]:
     and whether it was created. Raises :class:`Unavailable` if it has no key, ``OSError``."""
     made = not path.exists()
     files.make_private_folder(path.parent)
-    text = decoded(_read_private(path, lambda: f"{_API_KEY}{secrets.token_urlsafe(32)}\n".encode()), "replace")
+    text = decoded(_read_private(path, lambda: f"{_API_KEY}{secrets.token_urlsafe(32)}\n".encode()), errors="replace")[
+        0
+    ]
     keys = tuple(key for line in text.splitlines() if (key := line.strip()) and not key.startswith("#"))
     if not keys:
         raise Unavailable(f"{path} has no API key: write one into it, or delete the file to get a new one")
@@ -114,7 +116,9 @@ def fingerprint(der: bytes) -> Sha256:
 
 def open_secret(path: Path) -> str:
     """Reads the shared secret of a group of machines from a file, which is created if missing. Raises :class:`Unavailable`, ``OSError``."""
-    secret = decoded(_read_private(path, lambda: secrets.token_hex(GROUP_SECRET_DIGITS // 2).encode()), "replace")
+    secret = decoded(
+        _read_private(path, lambda: secrets.token_hex(GROUP_SECRET_DIGITS // 2).encode()), errors="replace"
+    )[0]
     if len(secret.strip()) != GROUP_SECRET_DIGITS:
         raise Unavailable(f"{path} is damaged: delete it, and the group gets a new secret")
     return secret.strip()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import datetime
 import re
 from collections.abc import Generator, Iterator, Mapping, Sequence
@@ -20,12 +19,12 @@ from dcnr.data.chat.marks import RECORD_MARKS
 from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS
 from dcnr.data.compressed import DAMAGED, decompressed
 from dcnr.data.tables import dialect as dialects
-from dcnr.data.tables.dialect import SEPARATORS, UNQUOTED, Dialect
-from dcnr.data.tables.encoding import UTF8, encoding_of, open_text, wide_encoding
+from dcnr.data.tables.dialect import SEPARATORS, UNQUOTED, CsvError, Dialect
 from dcnr.data.text import json_records, parquet_records
-from dcnr.data.text.sniffing import other_kind
+from dcnr.data.text_files import encoding_of_file, open_text
+from dcnr.decoding import UTF8, encoding_note, encoding_of, is_unicode
 from dcnr.errors import InvalidData
-from dcnr.model.io.file_kinds import COMPRESSED, NUMPY, common_kind, kind_of
+from dcnr.model.io.file_kinds import COMPRESSED, NUMPY, common_kind, kind_of, other_kind
 
 RECORD_BYTES_MOST = 16 << 20
 """Memory limit for the text of one record of a JSON or csv file. A character takes 1 to 4 bytes."""
@@ -43,7 +42,7 @@ def extension(path: Path) -> str:
 
 @dataclass(slots=True)
 class RecordFile:
-    """One file of examples. ``chosen``: the user's column names. ``only_unicode``: a csv file is never taken for Windows-1252.
+    """One file of examples. ``chosen``: the user's column names. ``only_unicode``: no older encoding is guessed.
 
     ``glance``: read all columns whatever their names, and skip the checks that read the whole file.
     """
@@ -70,16 +69,18 @@ class RecordFile:
             return
         try:
             with decompressed(path.open("rb")) as file:
-                start = file.read(512)
-            encoding = wide_encoding(start) or UTF8
+                start = file.read(READ_CHARACTERS)
+            encoding = encoding_of([start]) if self.glance or self.only_unicode else encoding_of_file(path)
+            if self.only_unicode and not is_unicode(encoding):
+                encoding = UTF8
             is_json = kind == "JSON Lines" or extension(path) == ".json"
-            if is_json or _JSON.match(start.decode(encoding, "replace")):
+            if is_json or _JSON.match(start.decode(encoding, "replace").removeprefix("\ufeff")):
                 if description := other_kind(start):
                     raise InvalidData(f"{path}: not JSON but {description}")
                 yield from self._json(encoding)
             else:
                 dialects.refuse_other_kinds(path, start)
-                yield from self._table(encoding if self.only_unicode or self.glance else encoding_of(path, start))
+                yield from self._table(encoding)
         except DAMAGED as error:
             raise InvalidData(f"{path}: cannot be read, it may be damaged or incomplete: {error}") from error
 
@@ -93,6 +94,8 @@ class RecordFile:
     # --- JSON ----------------------------------------------------------------------------------------------
 
     def _json(self, encoding: str) -> Iterator[Record]:
+        if not is_unicode(encoding):
+            self.remarks.append(encoding_note(encoding))
         with open_text(self.path, encoding) as file:
             texts = self._noting_beginning(iter(partial(file.read, READ_CHARACTERS), ""))
             item = previous = 0
@@ -167,7 +170,7 @@ class RecordFile:
             nonlocal size
             for line in lines:
                 if (size := size + len(line)) > RECORD_BYTES_MOST:
-                    raise csv.Error(f"more than {RECORD_BYTES_MOST:,} characters")
+                    raise CsvError(f"more than {RECORD_BYTES_MOST:,} characters")
                 yield line
 
         with closing(dialects.lines_of(self.path, dialect.encoding)) as lines:
@@ -179,7 +182,7 @@ class RecordFile:
                     # Spreadsheets write separators in empty rows, too, and DOS ends a file with Ctrl-Z.
                     if "".join(row).strip() not in ("", "\x1a"):
                         yield first, last, row
-            except csv.Error as error:
+            except CsvError as error:
                 raise InvalidData(
                     f"{self.path}, line {last + 1}: the row cannot be read ({error}): a text that begins with a quotation mark must "
                     'end with one, and those inside it are written twice ("")'

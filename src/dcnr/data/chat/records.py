@@ -25,9 +25,11 @@ from dcnr.data.chat.fields import (
 from dcnr.data.chat.files import RecordFile, extension
 from dcnr.data.chat.forms import Message, is_preference, messages_of, tools_of
 from dcnr.data.chat.marks import RECORD_MARKS, is_boolean, is_off
-from dcnr.data.chat.resemblance import resemble_examples
+from dcnr.data.chat.resemblance import has_sentences, resemble_examples
 from dcnr.data.chat.tool_calls import TOOL_FIELDS, link_calls
 from dcnr.data.remote.splits import is_note
+from dcnr.data.text_files import INVALID_BYTE
+from dcnr.decoding import undecodable
 from dcnr.errors import InvalidData, UsageError
 from dcnr.inference.chat.output import REASONING_KEYS
 from dcnr.model.io.file_kinds import PARQUET, RECORDS, SEPARATED
@@ -155,13 +157,11 @@ def _repair(message: Message, key: str, invalid_utf8: str) -> int:
     if message[key].isascii() or not (found := _SURROGATES.search(message[key])):
         return 0
     if invalid_utf8 != "replace":
-        code = ord(found[0][0])
-        problem = f"{found[0][0]!a}, half of a pair of surrogates"
-        if 0xDC80 <= code <= 0xDCFF:
-            problem = f"the byte {code & 0xFF:#04x}, which is not UTF-8: save a file in an older encoding, such as Windows-1252, as UTF-8"
-        raise InvalidData(
-            f"found {problem}. Where text is damaged, `dcnr data add --invalid-utf8 replace` puts U+FFFD there"
+        is_byte = INVALID_BYTE.match(found[0])
+        problem = (
+            undecodable(ord(found[0][0]) & 0xFF) if is_byte else f"found {found[0][0]!a}, half of a pair of surrogates"
         )
+        raise InvalidData(f"{problem}. Where text is damaged, `dcnr data add --invalid-utf8 replace` puts U+FFFD there")
     message[key], count = _SURROGATES.subn("\ufffd", message[key])
     return count
 
@@ -171,10 +171,11 @@ def _without_notes(paths: Sequence[Path]) -> Sequence[Path]:
     return [path for path in paths if not is_note(path.name)] or paths
 
 
-def is_chat(paths: Sequence[Path], columns: Mapping[str, str]) -> bool:
+def is_chat(paths: Sequence[Path], columns: Mapping[str, str], *, for_chat_model: bool = False) -> bool:
     """Whether files hold examples for a chat model, not plain text or numbers. Only the beginning of the first file is read.
 
     It is also true for columns of text with unknown names, for which :func:`read_conversations` says how to name them.
+    ``for_chat_model``: so it is for every csv file with sentences, which such a model could not use as classes.
     """
     files = _without_notes(paths)
     if not files or not all(extension(path) in (*_EXTENSIONS, ".txt") for path in files):
@@ -189,4 +190,6 @@ def is_chat(paths: Sequence[Path], columns: Mapping[str, str]) -> bool:
         records.extend(record for _, record in islice(stream, GLANCED_RECORDS))
     if not records:
         return has_example(file.names, chosen) or (extension(files[0]) != ".txt" and mentions_chat(file.beginning))
+    if for_chat_model and extension(files[0]) in SEPARATED and has_sentences(records):
+        return True
     return resemble_examples(records, chosen, is_table=bool(file.names), only_known=extension(files[0]) == ".txt")

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import csv
 import io
-from itertools import islice
+from itertools import dropwhile, islice
 
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.sheets import Sheet, extracted
 from dcnr.data.documents.tables import Cell
-from dcnr.data.tables.dialect import LINES, SEPARATOR_LINE, likely_separator, rows_of
+from dcnr.data.tables.dialect import LINES, CsvError, are_unquoted_rows, ranked_separators, rows_of
 from dcnr.decoding import decoded
 
 
@@ -21,18 +20,17 @@ def sheets_of(data: bytes) -> tuple[list[Sheet], set[str]]:
     text, note = decoded(data)
     doubts = {note}
     lines = io.StringIO(text, newline=None).readlines()
-    if declared := SEPARATOR_LINE.fullmatch("".join(lines[:1])):
-        separator, lines = declared[1], lines[1:]
-    else:  # The comma loses a tie, because it may be the decimal mark.
-        separator = likely_separator(list(islice(filter(str.strip, lines), LINES)), "\t;|,")
-    quoted = True
+    (separator, *_), skipped = ranked_separators(list(islice(filter(str.strip, lines), LINES)))
+    lines = list(dropwhile(str.isspace, lines))[skipped:] if skipped else lines
     try:
-        widths = {len(row) for row in rows_of(lines, separator, strict=True) if any(row[1:])}
-        if len(widths) > 1:
-            doubts.add("its rows have different numbers of cells, so values may stand under the wrong header")
-    except csv.Error:
-        quoted = False
+        widths = [len(row) if any(row[1:]) else 0 for row in rows_of(lines, separator, strict=True)]
+        quoted = len(widths) == len(lines) or not are_unquoted_rows(iter(lines), separator)
+    except CsvError:
+        widths, quoted = [], False
+    if not quoted:
         doubts.add("its quotation marks do not enclose whole cells, and were read as text")
+    elif len(set(widths) - {0}) > 1:
+        doubts.add("its rows have different numbers of cells, so values may stand under the wrong header")
     sheet = Sheet()
     rows, start = rows_of(lines, separator, quoted=quoted), 0
     for number, row in enumerate(rows):

@@ -74,37 +74,35 @@ class Cells:
 
     # --- reading -------------------------------------------------------------------------------------------
 
-    def add(self, texts: Sequence[str], lines: Sequence[int] | None) -> None:
-        """Parse a batch of this csv column's cells into numbers, and append them. ``lines``: their line numbers for errors, if known."""
+    def add(self, texts: Sequence[str], lines: Sequence[int]) -> None:
+        """Parse a batch of this csv column's cells into numbers, and append them. ``lines``: their line numbers for errors."""
         characters = set("".join(texts))
         try:
             # Python would accept 1_000 and digits of other scripts, which other programs do not.
             if characters <= _WHOLE_CHARACTERS:
-                self.add_numbers(np.array(list(map(int, texts)), dtype=np.int64), texts.__getitem__, lines)
+                self._add_numbers(np.array(list(map(int, texts)), dtype=np.int64), texts.__getitem__, lines)
                 return
             if characters <= _REAL_CHARACTERS and self._decimal == ".":
-                self.add_numbers(np.array(list(map(float, texts))), texts.__getitem__, lines)
+                self._add_numbers(np.array(list(map(float, texts))), texts.__getitem__, lines)
                 return
         except (ValueError, OverflowError):
             pass
         self._add_slowly(texts, lines)
 
-    def add_numbers(
-        self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None = None
-    ) -> None:
+    def _add_numbers(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int]) -> None:
         """Append numbers that were parsed already (int64 or float64) to this csv column. ``text_of`` gives a cell's text by its index."""
         self._counts["numbers"] += len(values)
         self._real |= values.dtype == np.float64
         self._keep(values, text_of, lines)
 
-    def _keep(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None) -> None:
+    def _keep(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int]) -> None:
         self._pieces.append(values)
         self._rows += len(values)
         self._check_marks(values, text_of, lines)
         if values.dtype == np.float64:
             self._check_digits(values, text_of, lines)
 
-    def _check_marks(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None) -> None:
+    def _check_marks(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int]) -> None:
         """Look for proof that the point or comma is a decimal mark: 1.234 could also mean 1234."""
         if self.shows_decimal:
             return
@@ -123,7 +121,7 @@ class Cells:
                     self.shows_decimal = True
                     return
                 self._thousands += 1
-                self._first.setdefault("thousands", (lines[position] if lines else 0, text))
+                self._first.setdefault("thousands", (lines[position], text))
 
     @property
     def may_have_thousands(self) -> bool:
@@ -139,11 +137,11 @@ class Cells:
                 f"decimal mark, say so by `dcnr data add --dtype {quote(f'{self._column}=float32')}`"
             )
 
-    def _check_digits(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None) -> None:
+    def _check_digits(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int]) -> None:
         """Record the first integers that float32 or float64 would round, and the first numbers beyond their ranges."""
 
         def cell(position: int) -> Cell:
-            return lines[position] if lines else 0, text_of(position).strip()
+            return lines[position], text_of(position).strip()
 
         for position in map(int, np.flatnonzero(np.abs(values) > _FLOAT32_MOST)):
             # The text "inf" is allowed, but 1e400 is too large.
@@ -170,7 +168,7 @@ class Cells:
                     self._first.setdefault("rounded float32", entry)
                     break
 
-    def _add_slowly(self, texts: Sequence[str], lines: Sequence[int] | None) -> None:
+    def _add_slowly(self, texts: Sequence[str], lines: Sequence[int]) -> None:
         """Parse csv cells one by one and append them: the slow path for batches with missing values, booleans, decimal commas or text."""
         known: dict[str, tuple[str, float]] = {}
         values: list[float] = []
@@ -185,7 +183,7 @@ class Cells:
             if kind in ("missing", "infinite"):
                 missing.append(position)
             if kind != "numbers" and kind not in self._first:
-                self._first[kind] = (lines[position] if lines else 0, given.strip())
+                self._first[kind] = (lines[position], given.strip())
         self.repeats_name |= any(composed(given.strip()) == self._name for given in known)
         if missing:
             self._missing.append(np.array(missing, dtype=np.intp) + self._rows)
@@ -195,7 +193,7 @@ class Cells:
             numbers = np.array(values, dtype=np.int64 if whole else np.float64)
         except OverflowError:
             position = next(n for n, value in enumerate(values) if not -(2**63) <= value < 2**63)
-            self._first.setdefault("beyond int64", (lines[position] if lines else 0, texts[position].strip()))
+            self._first.setdefault("beyond int64", (lines[position], texts[position].strip()))
             numbers = np.array(values, dtype=np.float64)
         self._keep(numbers, lambda n: texts[n] if known[texts[n]][0] == "numbers" else "", lines)
 

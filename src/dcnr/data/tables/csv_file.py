@@ -1,15 +1,11 @@
-"""Reads csv and tsv files as people, spreadsheets and other programs write them.
-
-Large files are read by pyarrow where it is installed. It gives the same result: a cell that it does not read as Python does
-is left to :class:`~dcnr.data.tables.cells.Cells`, and a file with errors is read again line by line, to name the line.
-"""
+"""Reads csv and tsv files as people, spreadsheets and other programs write them."""
 
 from __future__ import annotations
 
-import csv
 import re
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
@@ -25,20 +21,22 @@ from dcnr.data.tables.combined import sources
 from dcnr.data.tables.dialect import (
     SEPARATORS,
     AnotherDialect,
+    CsvError,
     Dialect,
     dialect_of,
     is_number,
+    lines_of,
     quotes_are_text,
     rows_of,
 )
 from dcnr.data.tables.series import Contents, Series, TableOptions, index_notes
+from dcnr.data.text_files import INVALID_BYTE, encoding_of_file, open_text
+from dcnr.decoding import undecodable
 from dcnr.errors import InvalidData
 from dcnr.model.types import fewer
 from dcnr.platform.shell import quote
 from dcnr.training.dataset import listed
 
-ARROW_BYTES = 1 << 20
-"""Size from which csv files are read by pyarrow. For smaller ones, importing it takes longer than reading them."""
 ROWS_AT_ONCE = 4096
 ELEMENT = re.compile(r"(.+)\.([0-9]+)")
 
@@ -60,7 +58,16 @@ def read_csv(path: Path, options: TableOptions) -> Contents:
             except AnotherDialect as correction:
                 dialect = replace(dialect, **correction.changes)
     except UnicodeDecodeError as error:
-        raise InvalidData(f"{path}: cannot be read: {error}; the file is damaged or incomplete") from error
+        raise InvalidData(f"{path}: {_invalid_line(path)}{undecodable(error.object[error.start])}") from error
+
+
+def _invalid_line(path: Path) -> str:
+    """Names the first line with an invalid byte, for a message; '' for UTF-16, which cannot be read on to find it."""
+    with suppress(UnicodeDecodeError), closing(lines_of(path, encoding_of_file(path))) as lines:
+        for number, line in enumerate(lines, 1):
+            if INVALID_BYTE.search(line):
+                return f"line {number}: "
+    return ""
 
 
 def names_in(path: Path, classes: Collection[str]) -> tuple[str, ...]:
@@ -70,18 +77,6 @@ def names_in(path: Path, classes: Collection[str]) -> tuple[str, ...]:
 
 def _read(path: Path, dialect: Dialect, options: TableOptions) -> Contents:
     groups = _grouped(path, dialect, options.classes)
-    if path.stat().st_size >= ARROW_BYTES:
-        try:
-            from dcnr.data.tables import arrow_csv
-        except ImportError:
-            pass
-        else:
-            columns = _columns(path, dialect, groups, options)
-            try:
-                if arrow_csv.read(path, dialect, columns):
-                    return _contents(path, dialect, groups, columns, options, "")
-            except InvalidData:
-                pass  # Reading it again finds the line.
     columns = _columns(path, dialect, groups, options)
     remark = _read_lines(path, dialect, columns)
     return _contents(path, dialect, groups, columns, options, remark)
@@ -173,12 +168,12 @@ def _columns(
 
 
 def _read_lines(path: Path, dialect: Dialect, columns: Mapping[int, Column]) -> str:
-    """Parse a csv file's rows into the accumulators ``columns`` with Python's reader. Returns a note about multi-line cells, or ''.
+    """Parse a csv file's rows into the accumulators ``columns``. Returns a note about multi-line cells, or ''.
 
     Raises :class:`AnotherDialect` if such cells, or errors, only show that the file does not use quoting.
     """
     width = len(dialect.header)
-    with path.open(newline="", encoding=dialect.encoding) as file:
+    with open_text(path, dialect.encoding, errors="strict", newline="") as file:
         for _ in islice(file, dialect.lines):
             pass
         reader = rows_of(file, dialect.separator, strict=True, quoted=dialect.quoted)
@@ -213,7 +208,7 @@ def _read_lines(path: Path, dialect: Dialect, columns: Mapping[int, Column]) -> 
                 if len(rows) == ROWS_AT_ONCE:
                     _add(columns, rows, lines)
                     rows, lines, added = [], [], True
-        except csv.Error as error:
+        except CsvError as error:
             if quotes_are_text(path, dialect):
                 raise AnotherDialect(quoted=False) from error
             separators = SEPARATORS.get(dialect.separator, repr(dialect.separator))

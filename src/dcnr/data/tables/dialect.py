@@ -5,18 +5,20 @@ from __future__ import annotations
 import csv
 import re
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
+from importlib.util import find_spec, module_from_spec
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from dcnr.data.tables.encoding import UTF8, WINDOWS, encoding_of, open_text
 from dcnr.data.tables.series import composed
+from dcnr.data.text_files import encoding_of_file, open_text
+from dcnr.decoding import UTF8, encoding_note
 from dcnr.errors import InvalidData
-from dcnr.model.io.file_kinds import POINTED, POINTER
+from dcnr.model.io.file_kinds import other_kind
 
 SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "vertical bars"}
 """The column separators that are detected in csv files, with their names for messages."""
@@ -26,21 +28,31 @@ LINE_CHARACTERS_MOST = 16 << 20
 """Maximum line length: longer lines do not belong to a table, and would take unbounded memory."""
 TITLES_MOST = 20
 """Number of leading rows in which the header is searched for."""
-_OTHER_KINDS = {
-    b"PK\x03\x04": "an Excel workbook (xlsx) or another zip archive: open it in a spreadsheet and save it as 'CSV UTF-8'",
-    b"\xd0\xcf\x11\xe0": "an old Excel workbook (xls): open it in a spreadsheet and save it as 'CSV UTF-8'",
-    b"PAR1": "a parquet file: give it the extension .parquet",
-    b"\x1f\x8b": "compressed by gzip: unpack it",
-    b"%PDF-": "a PDF: export its table as csv",
-    b"<!doctype html": "a web page: download the file itself",
-    b"<html": "a web page: download the file itself",
-    POINTER: POINTED,
-}
-"""Magic numbers of non-csv files (textual ones in lower case), each with a description and advice."""
 UNQUOTED = ("\t", "|")
 """Separators that text rarely contains, so that programs write it without quotation marks around it."""
-SEPARATOR_LINE = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
+_SEPARATOR_LINE = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
 """Matches the first line ``sep=;`` that tells spreadsheets the separator."""
+_STRAY_SEPARATOR = re.compile(r"[;\t|]|,(?![ 0-9])")
+"""Matches a separator within a cell, except a comma of a sentence or of a number."""
+
+
+def _own_parser() -> Any:
+    """Loads a private instance of the parser behind :mod:`csv`, whose limit on cells is not the user's program's.
+
+    The default of 131,072 characters is too low, and raising it only for a while would race with other threads.
+    """
+    spec = find_spec("_csv")
+    assert spec is not None
+    assert spec.loader is not None
+    parser = module_from_spec(spec)
+    spec.loader.exec_module(parser)
+    parser.field_size_limit(LINE_CHARACTERS_MOST)
+    return parser
+
+
+_PARSER = _own_parser()
+CsvError: type[Exception] = _PARSER.Error
+"""What the readers of :func:`rows_of` raise in place of :class:`csv.Error`."""
 
 
 class AnotherDialect(Exception):
@@ -69,13 +81,7 @@ class Dialect:
 
     def notes(self) -> tuple[str, ...]:
         """Returns notes for the user on how the file differs from a plain csv."""
-        notes = []
-        if self.encoding == WINDOWS:
-            notes.append(
-                "Windows-1252 (assumed, because it is not UTF-8; if letters are wrong, save the file as UTF-8)"
-            )
-        elif self.encoding != UTF8:
-            notes.append(self.encoding.upper())
+        notes = [] if self.encoding == UTF8 else [encoding_note(self.encoding)]
         if self.separator != ",":
             notes.append(f"separated by {SEPARATORS.get(self.separator, repr(self.separator))}")
         if self.decimal == ",":
@@ -90,9 +96,9 @@ class Dialect:
 def dialect_of(path: Path) -> Dialect:
     """Detect the dialect of a file. Raises :class:`InvalidData` if it is empty or no csv, and :class:`UnicodeDecodeError`."""
     with path.open("rb") as file:
-        start = file.read(256)
+        start = file.read(512)
     refuse_other_kinds(path, start)
-    return dialect_in(path, encoding_of(path, start))
+    return dialect_in(path, encoding_of_file(path))
 
 
 def lines_of(path: Path, encoding: str) -> Generator[str]:
@@ -117,11 +123,9 @@ def dialect_in(path: Path, encoding: str, is_header: Callable[[Sequence[str]], b
         while size < LINE_CHARACTERS_MOST and len(lines) < LINES and (line := next(file, "")):
             lines.append(line)
             size += len(line)
-    declared = SEPARATOR_LINE.fullmatch(lines[0]) if lines else None
-    separators = declared[1] if declared else "\t,;|" if path.suffix.lower() == ".tsv" else ",;\t|"
-    skipped = 1 if declared else 0
+    separators, skipped = ranked_separators(lines, "\t,;|" if path.suffix.lower() == ".tsv" else ",;\t|")
     tried = {separator: _rows(lines[skipped:], separator) for separator in separators}
-    separator = max(tried, key=lambda one: _consistency(tried[one]))
+    separator = separators[0]
     rows = tried[separator]
     if not rows:
         raise InvalidData(f"{path}: line 1: found '', expected the columns' names, each once")
@@ -142,11 +146,22 @@ def dialect_in(path: Path, encoding: str, is_header: Callable[[Sequence[str]], b
     )
 
 
+def ranked_separators(lines: Sequence[str], candidates: str = ",;\t|") -> tuple[list[str], int]:
+    """Ranks the separators that a file's first lines may have, the likeliest first. The earlier candidate wins a tie.
+
+    Also returns the number of lines to skip: 1 if the first one declares the separator, which is then the only one.
+    """
+    if lines and (declared := _SEPARATOR_LINE.fullmatch(lines[0])):
+        return [declared[1]], 1
+    return sorted(candidates, key=lambda separator: _fit(_rows(lines, separator)), reverse=True), 0
+
+
 def refuse_other_kinds(path: Path, start: bytes) -> None:
     """Raises :class:`InvalidData` if a file that begins with ``start`` has a known format other than csv."""
-    for begin, advice in _OTHER_KINDS.items():
-        if start.startswith(begin) or start.lstrip().lower().startswith(begin):
-            raise InvalidData(f"{path}: not a csv but {advice}")
+    if start.lstrip().lower().startswith((b"<!doctype html", b"<html")):
+        raise InvalidData(f"{path}: not a csv but a web page: download the file itself")
+    if description := other_kind(start):
+        raise InvalidData(f"{path}: not a csv but {description}")
 
 
 Row = tuple[int, list[str]]
@@ -154,9 +169,8 @@ Row = tuple[int, list[str]]
 
 
 def rows_of(lines: Iterable[str], separator: str, *, strict: bool = False, quoted: bool = True) -> Any:
-    """Creates a :mod:`csv` reader with a raised cell limit: the default of 131,072 characters also applies to unused columns."""
-    csv.field_size_limit(LINE_CHARACTERS_MOST)
-    return csv.reader(
+    """Creates a :mod:`csv` reader for cells of up to 16 MiB, which raises :data:`CsvError`."""
+    return _PARSER.reader(
         lines,
         delimiter=separator,
         skipinitialspace=True,
@@ -167,12 +181,16 @@ def rows_of(lines: Iterable[str], separator: str, *, strict: bool = False, quote
 
 def quotes_are_text(path: Path, dialect: Dialect) -> bool:
     """Whether quotation marks in a tab- or bar-separated file are plain text: read that way, every line is a complete row."""
-    if not dialect.quoted or dialect.separator not in UNQUOTED or len(dialect.header) == 1:
+    with closing(lines_of(path, dialect.encoding)) as lines:
+        return dialect.quoted and are_unquoted_rows(islice(lines, dialect.lines - 1, None), dialect.separator)
+
+
+def are_unquoted_rows(lines: Iterator[str], separator: str) -> bool:
+    """Whether all lines have as many tabs or bars as the first one, which is a header without quotation marks."""
+    header = next(lines, "")
+    if separator not in UNQUOTED or separator not in header or '"' in header:
         return False
-    with closing(lines_of(path, dialect.encoding)) as file:
-        *_, header = islice(file, dialect.lines)
-        separators = len(dialect.header) - 1
-        return '"' not in header and all(line.count(dialect.separator) == separators for line in file if line.strip())
+    return all(line.count(separator) == header.count(separator) for line in lines if line.strip())
 
 
 def _rows(lines: Sequence[str], separator: str) -> list[Row]:
@@ -183,23 +201,23 @@ def _rows(lines: Sequence[str], separator: str) -> list[Row]:
             cells = [cell.strip() for cell in row]
             if any(cells):
                 rows.append((reader.line_num, cells))
-    except csv.Error:
+    except CsvError:
         pass  # The reader of the complete file reports it with its line.
     return rows
 
 
-def likely_separator(lines: Sequence[str], separators: str) -> str:
-    """Returns the first of the ``separators`` that give the most rows of one width. Titles and notes do not count."""
-    widths = {one: Counter(len(cells) for _, cells in _rows(lines, one) if len(cells) > 1) for one in separators}
-    return max(separators, key=lambda one: max(widths[one].values(), default=0))
+def _fit(rows: Sequence[Row]) -> tuple[float, int, int]:
+    """Scores a separator by the rows that it gives. Each number decides a tie of those before it.
 
-
-def _consistency(rows: Sequence[Row]) -> float:
-    """Scores a candidate csv separator: the share of rows with the most frequent number of fields; 0 if that is a single field."""
-    if not rows:
-        return 0.0
-    fields, count = Counter(len(cells) for _, cells in rows).most_common(1)[0]
-    return count / len(rows) if fields > 1 else 0.0
+    They are the share of rows with the most frequent width, or 0 if that is a single field; the most rows of one width
+    among titles and notes; and how few separators remain within cells.
+    """
+    widths = Counter(len(cells) for _, cells in rows)
+    most_rows = max((count for width, count in widths.items() if width > 1), default=0)
+    if not most_rows:
+        return 0.0, 0, 0
+    share = most_rows / len(rows) if widths.most_common(1)[0][0] > 1 else 0.0
+    return share, most_rows, -sum(bool(_STRAY_SEPARATOR.search(cell)) for _, cells in rows for cell in cells)
 
 
 def _refuse_quoted_lines(path: Path, rows: Sequence[Row]) -> None:

@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import codecs
+import dataclasses
 import json
 import re
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from functools import partial
+from itertools import chain, islice
 from pathlib import Path
 from typing import IO
 
 from dcnr.data.chat.fields import ADVICE, has_chat, mentions_chat
 from dcnr.data.compressed import DAMAGED, decompressed
 from dcnr.data.text import json_records, parquet_records
-from dcnr.data.text.sniffing import has_control, other_kind, structure, unmarked
+from dcnr.data.text.sniffing import structure
+from dcnr.decoding import UTF8, encoding_note, encoding_of, has_control, is_unicode
 from dcnr.errors import InvalidData, UsageError
-from dcnr.model.file_encoding import marked_encoding
-from dcnr.model.io.file_kinds import DATA, MARKUP, common_kind, kind_of
+from dcnr.model.io.file_kinds import DATA, MARKUP, common_kind, kind_of, other_kind
 from dcnr.training.columns import spelled
 
 PIECE_CHARACTERS = 1 << 16
@@ -25,23 +28,18 @@ PIECE_CHARACTERS = 1 << 16
 READ_BYTES = 1 << 18
 RECORD_BYTES_MOST = 160 << 20
 """Memory limit for one line of a JSON Lines file; its parsed text takes as much again. A character takes 1 to 4 bytes."""
-COUNTED_BYTES = 64 << 20
-"""Bytes of a file, from its first invalid sequence on, in which invalid sequences are counted for the error message."""
+DETECTED_BLOCKS = 64
+"""Blocks of a file from which its encoding is detected. A corpus can be too large to be read once more for that."""
+COUNTED_BLOCKS = 256
+"""Blocks of a file, from its first invalid sequence on, in which invalid sequences are counted for the error message."""
 MOSTLY_INVALID = 0.3
-"""Invalid sequences per byte above which replacing them is not offered, because little of the text would remain."""
+"""Invalid sequences per character above which replacing them is not offered, because little of the text would remain."""
 _CONVERT = (
-    "Save text in an older encoding as UTF-8: `iconv -f WINDOWS-1252 -t UTF-8 OLD > NEW`, or with another encoding, such as "
-    "WINDOWS-1251, SHIFT_JIS or GBK"
+    "If the text is in an older encoding, save it as UTF-8: `iconv -f WINDOWS-1252 -t UTF-8 OLD > NEW`, or with another "
+    "encoding, such as WINDOWS-1251, SHIFT_JIS or GBK"
 )
 _REPLACE = "Where text is damaged, `dcnr data add --invalid-utf8 replace` puts U+FFFD in the place of invalid sequences"
 TEXT_FIELD = "text"
-_DECODERS: dict[str, Callable[[bytes, str, bool], tuple[str, int]]] = {
-    "utf-8": codecs.utf_8_decode,
-    "utf-16-le": codecs.utf_16_le_decode,
-    "utf-16-be": codecs.utf_16_be_decode,
-    "utf-32-le": codecs.utf_32_le_decode,
-    "utf-32-be": codecs.utf_32_be_decode,
-}
 
 Chunk = tuple[str, bool]
 """A chunk of a document's text, and whether it is the document's last."""
@@ -72,7 +70,10 @@ class Unreadable(InvalidData):
 
 @dataclass(slots=True)
 class Corpus:
-    """A text dataset's documents, streamed from files on each pass. ``text_field``: of records. ``invalid_utf8``: refuse or replace."""
+    """A text dataset's documents, streamed from files on each pass. ``text_field``: of records.
+
+    ``invalid_utf8``: ``refuse`` damaged text, or ``replace`` all that is invalid in Unicode, without guessing an encoding.
+    """
 
     files: Sequence[Path]
     text_field: str = ""
@@ -83,6 +84,8 @@ class Corpus:
     """Progress of the current pass over the files, in bytes on disk."""
     looks_like: str = ""
     """Warning with advice if the files are read as text but look like a table or JSON; '' = none."""
+    encodings: dict[Path, str] = dataclasses.field(default_factory=dict)
+    """The codec of each file that has been read."""
 
     def __post_init__(self) -> None:
         """Raises :class:`UsageError` if the files are of several kinds, or have no fields but ``text_field`` is given."""
@@ -100,6 +103,13 @@ class Corpus:
         """The kind of the files, as shown to the user."""
         kind = kind_of(self.files[0])
         return "text" if kind == "text" else f"text, from the field {self.text_field or TEXT_FIELD!r} of {kind}"
+
+    @property
+    def guesses(self) -> list[str]:
+        """The files whose encoding was guessed, each with that encoding."""
+        return [
+            f"{path.name}: {encoding_note(codec)}" for path, codec in self.encodings.items() if not is_unicode(codec)
+        ]
 
     def pieces(self) -> Iterator[Chunk]:
         """Yields the chunks of all non-empty documents. Raises :class:`Unreadable` for a file, :class:`InvalidData` for a bad record."""
@@ -123,7 +133,7 @@ class Corpus:
             before = self.read_bytes
             try:
                 # A parquet file that is damaged has no field with text, so it is not among them.
-                for _ in () if kind_of(path) == "parquet" else self._decoded(path):
+                for _ in () if kind_of(path) == "parquet" else self._decoded(path, strict=True):
                     on_progress(self.read_bytes)
             except Unreadable as error:
                 yield error
@@ -155,31 +165,29 @@ class Corpus:
             raise InvalidData(f"{path}: {resembles}: {remedy}")
         self.looks_like = resembles and f"{resembles}, but is read as text; if that is not what you want, {remedy}"
 
-    def _decoded(self, path: Path) -> Iterator[str]:
-        """Yields the decompressed and decoded text of a file, block by block."""
-        with _opened(path) as (file, raw):
-            data = _read(path, file, READ_BYTES)
-            encoding, mark = marked_encoding(data)
-            if not mark:
-                _refuse_other_kinds(path, data)
-            data = data[len(mark) :]
-            decode = _DECODERS[encoding]
-            offset, bytes_before = len(mark), self.read_bytes
-            while True:
-                more = _read(path, file, READ_BYTES)
-                try:
-                    text, used = decode(data, "strict", not more)
-                except UnicodeDecodeError as error:
-                    if self.invalid_utf8 == "refuse":
-                        raise _invalid(path, file, data + more, encoding, offset, error) from error
-                    text, used = decode(data, "replace", not more)
-                    self.replaced += _replaced(text, data[:used], encoding)
+    def _decoded(self, path: Path, *, strict: bool = False) -> Iterator[str]:
+        """Yields the decompressed and decoded text of a file, block by block. ``strict``: never replace."""
+        encoding, bytes_before = self._encoding(path), self.read_bytes
+        with _opened(path) as (blocks, raw):
+            if strict or self.invalid_utf8 == "refuse":
+                texts = _refusing(path, blocks, encoding)
+            else:
+                texts = _replacing(blocks, encoding)
+            for text, replaced in texts:
+                self.replaced += replaced
                 yield text
                 self.read_bytes = bytes_before + raw.tell()
-                offset += used
-                data = data[used:] + more
-                if not more and not data:
-                    return
+
+    def _encoding(self, path: Path) -> str:
+        """Returns a file's codec. Raises :class:`Unreadable` for formats that could pass as text but are none."""
+        if path not in self.encodings:
+            with _opened(path) as (blocks, _):
+                start = next(blocks, b"")
+                if description := other_kind(start):
+                    raise Unreadable(f"{path}: not text but {description}", path)
+                encoding = encoding_of(islice(chain([start], blocks), DETECTED_BLOCKS))
+            self.encodings[path] = encoding if self.invalid_utf8 == "refuse" or is_unicode(encoding) else UTF8
+        return self.encodings[path]
 
     # --- records -------------------------------------------------------------------------------------------
 
@@ -245,56 +253,55 @@ def _no_field(field: str, fields: Sequence[str]) -> str:
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[tuple[IO[bytes], IO[bytes]]]:
-    """Opens a file, and yields the stream of its decompressed content and the underlying file."""
+def _opened(path: Path) -> Iterator[tuple[Iterator[bytes], IO[bytes]]]:
+    """Opens a file, and yields the blocks of its decompressed content and the underlying file."""
     try:
         raw = path.open("rb")
     except OSError as error:
         raise Unreadable(f"{path}: cannot be read: {error.strerror or error}", path) from error
     with decompressed(raw) as file:
-        yield file, raw
+        yield iter(partial(_read, path, file), b""), raw
 
 
-def _read(path: Path, file: IO[bytes], size: int) -> bytes:
+def _read(path: Path, file: IO[bytes]) -> bytes:
     try:
-        return file.read(size)
+        return file.read(READ_BYTES)
     except DAMAGED as error:
         raise Unreadable(f"{path}: cannot be read, it may be incomplete: {error}", path) from error
 
 
-def _refuse_other_kinds(path: Path, data: bytes) -> None:
-    """Raises :class:`Unreadable` for bytes that could pass as text but are something else."""
-    if description := other_kind(data):
-        raise Unreadable(f"{path}: not text but {description}", path)
-    if encoding := unmarked(data):
-        raise Unreadable(
-            f"{path}: this is {encoding} without a byte order mark: save it as UTF-8, or with a byte order mark", path
-        )
+def _refusing(path: Path, blocks: Iterable[bytes], encoding: str) -> Iterator[tuple[str, int]]:
+    """Decodes blocks like :func:`_replacing`, but raises :class:`Unreadable` at the first invalid sequence."""
+    decoder, size = codecs.getincrementaldecoder(encoding)(), 0
+    for block in chain(blocks, [b""]):
+        size += len(block)
+        try:
+            yield decoder.decode(block, final=not block), 0
+        except UnicodeDecodeError as error:
+            raise _invalid(path, encoding, size - len(error.object) + error.start, error.reason) from error
 
 
-def _replaced(text: str, data: bytes, encoding: str) -> int:
-    """Counts the invalid byte sequences that became U+FFFD when ``data`` was decoded to ``text``, not those that it already had."""
-    return text.count("\ufffd") - data.count("\ufffd".encode(encoding))
+def _replacing(blocks: Iterable[bytes], encoding: str) -> Iterator[tuple[str, int]]:
+    """Yields the text of each block, and how many invalid sequences became U+FFFD, not counting those that it had."""
+    replacing, ignoring = map(codecs.getincrementaldecoder(encoding), ("replace", "ignore"))
+    for block in chain(blocks, [b""]):
+        text = replacing.decode(block, final=not block)
+        yield text, len(text) - len(ignoring.decode(block, final=not block))
 
 
-def _invalid(
-    path: Path, file: IO[bytes], data: bytes, encoding: str, offset: int, error: UnicodeDecodeError
-) -> Unreadable:
-    """Builds the error for badly encoded text, reading on to count the invalid sequences. ``offset``: bytes before ``data``."""
+def _invalid(path: Path, encoding: str, position: int, cause: str) -> Unreadable:
+    """Builds the error for a file whose first invalid sequence is at the byte ``position``, and counts the others."""
     invalid = size = 0
     control = False
-    while data:
-        more = _read(path, file, READ_BYTES) if size < COUNTED_BYTES else b""
-        text, used = _DECODERS[encoding](data, "replace", not more)
-        invalid += _replaced(text, data[:used], encoding)
-        control = control or has_control(data)
-        size += used
-        data = data[used:] + more
+    with _opened(path) as (blocks, _):
+        for text, replaced in _replacing(islice(blocks, position // READ_BYTES + COUNTED_BLOCKS), encoding):
+            invalid += replaced
+            size += len(text)
+            control = control or has_control(text.encode())
     reason = (
-        f"{path}: not valid {encoding[:6].upper().rstrip('-')}: {invalid} invalid sequences, the first at byte "
-        f"{offset + error.start} ({error.reason})"
+        f"{path}: not valid {encoding.upper()}: {invalid} invalid sequences, the first at byte {position} ({cause})"
     )
-    if encoding != "utf-8" or control:
+    if encoding != UTF8 or control:
         return Unreadable(f"{reason}: this is another kind of file, or damaged", path)
     if invalid > MOSTLY_INVALID * size:
         return Unreadable(f"{reason}: this seems to be text in an older encoding", path, _CONVERT)

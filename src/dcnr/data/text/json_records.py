@@ -10,7 +10,6 @@ from itertools import chain
 from pathlib import Path
 
 from dcnr.errors import InvalidData
-from dcnr.model.invisible import name_at
 
 _BEGINNING = re.compile(r'[ \t\r\n]*(\[|\{[ \t\r]*\n|\{[ \t]*"[^"\n]*"[ \t]*:[ \t]*\[[ \t\r]*\n)')
 """Matches the beginning of JSON that is not JSON Lines: of an array, or of an object that is spread over several lines."""
@@ -52,7 +51,6 @@ def _json_lines(path: Path, lines: Iterator[str], decoder: json.JSONDecoder) -> 
             # Files that were concatenated keep their byte order marks.
             record = decoder.decode(line := line.removeprefix("\ufeff"))
         except (ValueError, RecursionError) as error:
-            excerpt = name_at(line, getattr(error, "pos", len(line))) or repr(line[:40])
             reason = (
                 f"{error.msg.removesuffix(' at')} at column {error.colno}"
                 if isinstance(error, json.JSONDecodeError)
@@ -61,7 +59,7 @@ def _json_lines(path: Path, lines: Iterator[str], decoder: json.JSONDecoder) -> 
             if line.strip() == "{":
                 reason = "`jq -c . FILE` writes each record on one line"
             raise InvalidData(
-                f"{path}: line {number}: found {excerpt}, expected one JSON object a line: {reason}"
+                f"{path}: line {number}: found {line[:40]!r}, expected one JSON object a line: {reason}"
             ) from error
         yield number, record
 
@@ -105,7 +103,7 @@ class _Scanner:
     def take(self, character: str, expected: str) -> None:
         """Consume ``character``, or raise :class:`InvalidData` with the description ``expected``."""
         if (actual := self.peek()) != character:
-            shown = name_at(actual, 0) or (repr(actual) if actual else "the end of the file")
+            shown = repr(actual) if actual else "the end of the file"
             raise InvalidData(f"{self._path}: line {self.line}: found {shown}, expected {expected}")
         self._advance(self._position + 1)
 
@@ -121,7 +119,7 @@ class _Scanner:
                     continue
                 first = self.line
                 self._advance(error.pos)
-                shown = name_at(self._text, error.pos) or f"invalid JSON ({error.msg.removesuffix(' at')})"
+                shown = f"invalid JSON ({error.msg.removesuffix(' at')})"
                 raise InvalidData(
                     f"{self._path}: line {self.line}: found {shown}, expected {expected} (item {self._values}, from line {first})"
                 ) from error

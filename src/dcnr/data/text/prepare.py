@@ -25,7 +25,7 @@ from dcnr.data.text.unreadable import all_unreadable, readable
 from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import Sha256
 from dcnr.inference.special_tokens import document_separator
-from dcnr.training.dataset import VALIDATION_SPLIT, Column, Manifest, Split, TokenizerRef, tokenizer_key
+from dcnr.training.dataset import VALIDATION_SPLIT, Column, Manifest, Split, TokenizerRef, listed, tokenizer_key
 
 TRAINING_BYTES = 2_000_000
 TRAINING_BYTES_PER_TOKEN = 500
@@ -160,6 +160,8 @@ def prepare_text(
     }
     if left_out:
         understood["left out"] = left_out
+    if corpus.guesses:
+        understood["read as"] = listed(corpus.guesses)
     if changed:
         understood["lossy"] = f"{changed:,} parts of documents differ from their text"
     if corpus.looks_like:

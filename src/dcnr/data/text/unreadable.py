@@ -38,7 +38,7 @@ def all_unreadable(first: Unreadable, corpus: Corpus, others: Sequence[Path], on
 
 def _search(corpus: Corpus, files: Sequence[Path], on_progress: OnProgress) -> list[Unreadable]:
     """Returns the errors of unreadable files. With ``invalid_utf8="replace"``, only of non-text files and of mostly invalid ones."""
-    errors = replace(corpus, invalid_utf8="refuse").unreadable(files, on_progress)
+    errors = replace(corpus).unreadable(files, on_progress)
     return [error for error in errors if corpus.invalid_utf8 == "refuse" or not error.option]
 
 

@@ -1,8 +1,10 @@
-"""``dcnr bench data``: reading a csv of a million rows, against pyarrow's own reader. :mod:`dcnr.devtools.bench.data_text` measures text."""
+"""``dcnr bench data``: reading a csv of a million rows, against pyarrow's own reader.
+
+:mod:`~.data_text` measures text.
+"""
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,8 +17,7 @@ from dcnr.devtools.bench.harness import Figure, Testbed, alternate, ratio
 from dcnr.devtools.bench.processes import call, peak_bytes
 
 ROWS = 1_000_000
-READERS = ("dcnr", "pyarrow", "python")
-"""The csv readers that are compared. ``python`` is DCNR's fallback where pyarrow is not installed."""
+READERS = ("dcnr", "pyarrow")
 
 
 def measure(rounds: int) -> Iterator[Figure]:
@@ -35,9 +36,8 @@ def tables(rounds: int, rows: int = ROWS) -> Iterator[Figure]:
         samples = alternate(rounds, READERS, lambda reader, _: call(read, reader, path))
     against = f"pyarrow.csv.read_csv and to_numpy, {rows:,} rows of 5 columns, {size:,} bytes"
     for unit, name in (("seconds", "time"), ("bytes", "memory")):
-        for reader, label in (("dcnr", f"csv_{name}"), ("python", f"csv_{name}_without_pyarrow")):
-            raw = {one: [sample[unit] for sample in samples[one]] for one in (reader, "pyarrow")}
-            yield ratio(label, raw, against)
+        raw = {reader: [sample[unit] for sample in samples[reader]] for reader in READERS}
+        yield ratio(f"csv_{name}", raw, against)
 
 
 def write_table(path: Path, rows: int) -> None:
@@ -54,11 +54,8 @@ def read(reader: str, path: str) -> Iterator[dict[str, float]]:
     """In a child process: read the file as ``reader`` does. Yields the seconds and the peak memory above the loaded libraries."""
     from pyarrow import csv
 
-    from dcnr.data.tables import arrow_csv, csv_file, files
+    from dcnr.data.tables import files
 
-    assert arrow_csv  # Loading the libraries is not measured.
-    if reader == "python":
-        csv_file.ARROW_BYTES = sys.maxsize
     before = peak_bytes()
     start = time.perf_counter()
     if reader == "pyarrow":

@@ -28,6 +28,20 @@ _KINDS = {
     "table": (*SEPARATED, *NUMPY),
     "spreadsheet": SPREADSHEETS,
 }
+_SAVE = "save its text, or its table as 'CSV UTF-8'"
+_MAGIC_NUMBERS = {
+    b"PK\x03\x04": f"a zip archive, as are Excel workbooks and docx, odt and epub files: unpack it, or {_SAVE}",
+    b"\xd0\xcf\x11\xe0": f"an old Excel workbook or Word document: {_SAVE}",
+    b"%PDF-": "a PDF: export its text, or its table as csv",
+    b"{\\rtf": "rich text: save it as plain text",
+    b"\x1f\x8b": "compressed by gzip: unpack it",
+    b"7z\xbc\xaf\x27\x1c": "a 7z archive: unpack it",
+    b"SQLite format 3\0": "an SQLite database: export it as JSON Lines or csv",
+    b"PAR1": "a parquet file: give it the extension .parquet",
+    POINTER: POINTED,
+}
+"""The first bytes of files that are neither text nor csv, each with a description and advice."""
+_TAR_MAGIC = slice(257, 262)
 _OF_PROGRAMS = re.compile(r"\..*|~\$.*|.*~|#.*#|(?:eh)?thumbs\.db|desktop\.ini|icon\r|__macosx", re.IGNORECASE)
 
 
@@ -37,6 +51,13 @@ def kind_of(path: PurePath) -> str:
     for extension in COMPRESSED:
         name = name.removesuffix(extension)
     return next((kind for kind, extensions in _KINDS.items() if name.endswith(extensions)), "text")
+
+
+def other_kind(start: bytes) -> str:
+    """Returns a description and advice if a file that begins with ``start`` has a known format other than text."""
+    if start[_TAR_MAGIC] == b"ustar":
+        return "a tar archive: unpack it and add the folder"
+    return next((advice for magic, advice in _MAGIC_NUMBERS.items() if start.startswith(magic)), "")
 
 
 def is_data(path: PurePath) -> bool:

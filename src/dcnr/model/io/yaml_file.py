@@ -16,13 +16,12 @@ from typing import Any
 import yaml
 
 from dcnr.config import LIMITS
-from dcnr.errors import InvalidNetwork, UsageError
+from dcnr.decoding import decoded
+from dcnr.errors import InvalidData, InvalidNetwork, UsageError
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.checks import MORE
-from dcnr.model.file_encoding import decoded, undecodable
 from dcnr.model.graph import UNSPECIFIED, CostSpec, Definition, Edge, InputSpec, MetricSpec, Node, OutputSpec, Position
-from dcnr.model.invisible import cleaned
 from dcnr.model.memory import mb
 from dcnr.model.network import Network
 from dcnr.model.types import cut, nearest, takes_text
@@ -58,12 +57,6 @@ def load_analysed(source: Path | str) -> Network:
     file = source.name if isinstance(source, Path) else ""
     text = _text(source)
     network, problems = _analysed(text, file)
-    if problems:
-        visible, invisibles = cleaned(text, in_strings=True)  # No string of a model may contain them.
-        if invisibles:  # They replace the problems that follow from them.
-            causes = invisibles[: LIMITS.network_problems]
-            problems = [f"{Position(file=file, line=one.line, column=one.column)}: {one.problem}" for one in causes]
-            problems += _analysed(visible, file)[1]
     if problems or network is None:
         raise InvalidNetwork(_sorted(problems, file))
     return network
@@ -478,8 +471,8 @@ def _text(source: Path | str) -> str:
     """Returns the text of a model file or YAML string, checked for encoding and size. Reads at most one byte beyond the limit."""
     name = ""
     if isinstance(source, str):
-        # A lone surrogate becomes invalid UTF-8, which is refused below.
-        data = source.encode(errors="surrogatepass")
+        # The mark rules out a guess, so a lone surrogate is refused below, as invalid UTF-8.
+        data = source.removeprefix("\ufeff").encode("utf-8-sig", "surrogatepass")
     else:
         name = source.name
         try:
@@ -491,11 +484,9 @@ def _text(source: Path | str) -> str:
         found = f"found more than {mb(LIMITS.definition_bytes)}, expected at most that many in a model file"
         raise InvalidNetwork([f"{name}: {found}" if name else found])
     try:
-        return decoded(data) if name else data.decode()
-    except UnicodeDecodeError as error:
-        before = decoded(data[: error.start])
-        at = Position(file=name, line=before.count("\n") + 1, column=len(before) - before.rfind("\n"))
-        raise InvalidNetwork([f"{at}: {undecodable(error)}"]) from error
+        return decoded(data)[0]
+    except InvalidData as error:
+        raise InvalidNetwork([f"{name}, {error}" if name else str(error)]) from error
 
 
 # --- writing -----------------------------------------------------------------------------------------------

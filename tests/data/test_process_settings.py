@@ -1,0 +1,47 @@
+"""Reading data changes no setting that belongs to the user's program."""
+
+from __future__ import annotations
+
+import csv
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from dcnr.data.chat.records import read_conversations
+from dcnr.data.documents.csv_reader import sheets_of
+from dcnr.data.tables import dialect
+from dcnr.data.tables.files import read_table
+
+pytestmark = pytest.mark.portable
+
+
+def test_the_limit_of_the_csv_module_stays_while_a_long_cell_is_read() -> None:
+    """It is looked at in the middle of a row, as another thread could, and in a new process, to see imports, too."""
+    program = """
+import csv
+before = csv.field_size_limit()
+from dcnr.data.tables.dialect import rows_of
+
+def lines():
+    yield '"' + "a" * 2 * before
+    assert csv.field_size_limit() == before
+    csv.field_size_limit(10)
+    yield 'b"'
+
+assert len(next(rows_of(lines(), ","))[0]) == 2 * before + 1
+assert csv.field_size_limit() == 10
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.trial
+def test_a_cell_may_have_16_mib_in_examples_tables_and_documents(tmp_path: Path) -> None:
+    limit, cell = csv.field_size_limit(), "a" * (dialect.LINE_CHARACTERS_MOST - 10)
+    (path := tmp_path / "a.csv").write_text(f"question,answer\n1,{cell}\n")
+    (conversation,) = read_conversations([path], {})
+    assert conversation.messages[1]["content"] == cell
+    assert read_table([path]).arrays["question"].tolist() == [1]
+    assert sheets_of(path.read_bytes())[0][0].cells[1, 1].text == cell
+    assert csv.field_size_limit() == limit
