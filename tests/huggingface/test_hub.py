@@ -92,6 +92,18 @@ def test_only_files_that_are_needed_are_downloaded(hub: Hub) -> None:
     assert hub.downloads == []
 
 
+def test_a_download_neither_shows_the_librarys_progress_bars_nor_turns_them_off(
+    hub: Hub, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    from huggingface_hub.utils import are_progress_bars_disabled, enable_progress_bars
+
+    monkeypatch.setenv("TQDM_POSITION", "-1")  # Bars are shown without a terminal, too.
+    enable_progress_bars()
+    downloads.download(downloads.find(NAME))
+    assert not are_progress_bars_disabled()
+    assert not capsys.readouterr().err
+
+
 def test_a_timeout_of_decades_is_no_error(hub: Hub, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(constants, "HF_HUB_ETAG_TIMEOUT", 1_500_000_000)
     assert (downloads.download(downloads.find(NAME)) / "model.safetensors").read_bytes() == WEIGHTS

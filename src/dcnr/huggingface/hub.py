@@ -450,9 +450,6 @@ def _fetch(model: OnHub, file: File, progress: Callable[[int], None]) -> None:
 
 def _fetch_blob(model: OnHub, file: File, blob: Path, progress: Callable[[int], None]) -> None:
     """Download a Hub file to ``blob`` in the cache, resuming a partial download, and verify its sha256 if the ETag is one."""
-    from huggingface_hub.utils import disable_progress_bars
-
-    disable_progress_bars()
     partial_file = blob.with_name(f"{file.etag}.incomplete")
     with _ProgressWriter(partial_file, progress) as arriving:
         lock(arriving.fileno(), partial_file, wait=True)
@@ -478,8 +475,10 @@ def _receive(model: OnHub, file: File, arriving: _ProgressWriter) -> None:
     from huggingface_hub import constants, errors, hf_hub_url
     from huggingface_hub.file_download import http_get
     from huggingface_hub.utils import build_hf_headers
+    from huggingface_hub.utils.tqdm import silent_tqdm
 
-    get = partial(http_get, hf_hub_url(model.name, file.name, revision=model.revision), arriving)
+    url = hf_hub_url(model.name, file.name, revision=model.revision)
+    get = partial(http_get, url, arriving, tqdm_class=silent_tqdm)  # ``arriving`` reports the progress.
     if file.size_bytes <= constants.MAX_HTTP_DOWNLOAD_SIZE:
         get(resume_size=arriving.tell(), headers=build_hf_headers(), expected_size=file.size_bytes or None)
         return
