@@ -6,9 +6,11 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from dcnr.client.ports import ReadOptions
 from dcnr.data.chat import examples, prepare
 from dcnr.data.text import load_tokenizer
 from dcnr.errors import InvalidData
+from dcnr.roles.client import TOOLKIT
 from dcnr.training.dataset import Manifest, shard_key
 from tests import chats
 from tests.chats import examples_of, release_with, talk
@@ -159,6 +161,15 @@ def test_memory_does_not_grow_with_the_padded_dataset(monkeypatch):
         tracemalloc.stop()
     assert sum(Manifest.from_bytes(dataset.manifest).shard_sizes().values()) > 15_000_000
     assert peak < 2_000_000
+
+
+@pytest.mark.parametrize("category", ["fees", "0"])
+def test_a_table_of_classes_for_a_chat_model_is_asked_for_its_question_and_answer(tmp_path, category):
+    (path := tmp_path / "a.csv").write_text("text,category\n" + f"What does it cost?,{category}\n" * 2)
+    reading = ReadOptions(tokenizer="bytes", name="a", tokenizer_data=DATA, context=64)
+    with pytest.raises(InvalidData, match=r"'text', 'category', expected a question.*--column prompt=") as caught:
+        TOOLKIT.prepare(path, reading, lambda *_: None)
+    assert "--classes" not in str(caught.value)
 
 
 def test_a_manifest_of_chats_needs_its_columns_and_a_tokenizer():

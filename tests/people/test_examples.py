@@ -52,6 +52,7 @@ def test_an_example_without_the_newer_fields_keeps_the_json_that_its_id_is_made_
     [
         ("a.csv", "Question,Answer\nGröße?,9\nOpen,\n".encode("utf-8-sig")),
         ("A.CSV", "Our club\r\n\r\nQUESTION;ANSWER\r\nGröße?;9\r\n;\r\n".encode("cp1252")),
+        ("a.csv", "Frage;Antwort\r\nGröße?;9\r\n".encode("cp1252")),
         ("a.txt", "question\tanswer\r\nGröße?\t9\r\n".encode("utf-16")),
         ("../a.jsonl", json.dumps({"messages": [ASK, {"role": "assistant", "content": "9"}]}).encode()),
     ],
@@ -77,6 +78,13 @@ def test_files_as_people_save_them_give_the_same_example(name, content):
 def test_an_unusable_file_is_refused_with_the_cause(name, content, reason):
     with pytest.raises(InvalidData, match=reason):
         read_upload(name, content)
+
+
+@pytest.mark.parametrize("row", [b"When?,At 8, or later", b",At 8", b'When?,"At 8', "Größe?,".encode() + b"\xff"])
+def test_one_bad_row_is_named_without_advice_on_the_whole_file(row):
+    with pytest.raises(InvalidData, match=r"^a\.csv, line 3: (?!.*(first row|--))") as caught:
+        read_upload("a.csv", b"Question,Answer\nWhere?,Here\n" + row)
+    assert caught.value.reason_code == "bad_example"
 
 
 def test_examples_keep_their_split_and_a_held_out_question_is_never_trained_on():

@@ -167,7 +167,7 @@ def _prepare_files(
     may_be_chat = not reading.text_field and replace(_table_options(reading), columns={}) == TableOptions()
     files = text.data_files(paths.train)
     reading = replace(reading, name=reading.name or paths.name or text.default_name(given[0]))
-    if not (may_be_chat and is_chat(files, parts)):
+    if not (may_be_chat and is_chat(files, parts, for_chat_model=bool(reading.tokenizer_data))):
         return _prepare_plain(given, files, paths, reading, progress)
     if reading.tokenizer_data:
         return _prepare_chats(files, paths, parts, reading, progress)

@@ -14,8 +14,16 @@ from dcnr.training.dataset import listed
 ADVICE = "Examples for a chat model need its chat template: use `dcnr train RELEASE --data FILE`, or `dcnr data add FILE --like RELEASE`"
 USUAL = {
     "messages": ("messages conversations conversation",),
-    "prompt": ("prompt prompts instruction instructions question questions", "query", "input", "user human", "q"),
-    "completion": ("completion completions output answer answers response responses", "reply", "assistant", "a"),
+    "prompt": (
+        "prompt prompts instruction instructions question questions",
+        *("query", "input", "user human", "q"),
+        "frage fragen pregunta domanda pergunta vraag pytanie вопрос 问题 質問",
+    ),
+    "completion": (
+        "completion completions output answer answers response responses",
+        *("reply", "assistant", "a"),
+        "antwort antworten réponse reponse respuesta risposta resposta antwoord odpowiedź ответ 答案 回答",
+    ),
     "input": ("input", "context"),
     "system": ("system systemprompt systemmessage",),
     "history": ("history",),

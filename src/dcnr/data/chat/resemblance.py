@@ -30,7 +30,7 @@ def resemble_examples(
     prompts, answers = set(parts.get("prompt", ())), {*parts.get("completion", ()), *parts.get("chosen", ())}
     chats = {name for name, values in cells.items() if any(is_message_list(with_messages(one)) for one in values)}
     texts = chats | {name for name, values in cells.items() if any(map(_is_text, values))}
-    sentences = chats | {name for name in texts if any(_SENTENCE.search(str(one)[:200]) for one in cells[name])}
+    sentences = chats | {name for name in texts if any(map(_is_sentence, cells[name]))}
     numbers = {name for name, values in cells.items() if is_table and values and name not in texts}
     if prompts & texts and answers & texts:  # Marks of such examples are no features.
         numbers = {
@@ -53,6 +53,14 @@ def resemble_examples(
     if has_features:
         return len(sentences) > 1
     return bool(chats or len(texts) > 1 or texts & (prompts | answers))
+
+
+def has_sentences(records: Sequence[Mapping[str, object]]) -> bool:
+    return any(_is_sentence(cell) for record in records for cell in record.values())
+
+
+def _is_sentence(cell: object) -> bool:
+    return _SENTENCE.search(str(cell)[:200]) is not None
 
 
 def _is_text(cell: object) -> bool:

@@ -7,6 +7,7 @@ import tempfile
 from contextlib import closing
 from pathlib import Path, PurePosixPath
 
+from dcnr.data.chat.fields import NoExample
 from dcnr.data.chat.marks import MASKED
 from dcnr.data.chat.records import read_conversations
 from dcnr.data.compressed import is_compressed
@@ -18,7 +19,10 @@ _EXTENSIONS = (*SEPARATED, *RECORDS, ".json", ".txt")
 """The kinds of files that are read. Compressed and parquet files are not: a small one can expand to gigabytes."""
 _OPTIONS = re.compile(r"\. (?:(?!\. ).)*(?: --[a-z]|`dcnr ).*", re.DOTALL)
 """Matches the sentences of an error from the first one that names a command or an option, which a person in a browser does not have."""
-_ADVICE = "Save it as UTF-8, with the names Question and Answer in the first row; in JSON Lines, with messages, or prompt and completion"
+_NAMES_ADVICE = (
+    "Write the names Question and Answer in the first row; in JSON Lines, use messages, or prompt and completion"
+)
+_LINE = re.compile(r"[,:] line [0-9]")
 
 
 def read_upload(name: str, content: bytes) -> tuple[list[RatedExample], dict[str, str]]:
@@ -56,8 +60,7 @@ def read_upload(name: str, content: bytes) -> tuple[list[RatedExample], dict[str
                     size_bytes += len(examples[-1].to_bytes())
                     check_batch(len(examples), size_bytes)
         except (InvalidData, UsageError) as error:
-            message = _OPTIONS.sub(f". {_ADVICE}", str(error)[:2000]).replace(str(path), name[:100])
-            raise InvalidData(message, reason_code=error.reason_code or "examples_format") from error
+            raise _refusal(error, path, name, is_first=not (examples or unanswered or masked)) from error
     if masked and not examples:
         raise InvalidData(
             f"{name[:100]}: every example has an answer that is marked as bad or as context", reason_code="no_examples"
@@ -65,3 +68,13 @@ def read_upload(name: str, content: bytes) -> tuple[list[RatedExample], dict[str
     check_batch(len(examples))
     counts = {"without an answer": unanswered, "with a bad answer, or one that is only context": masked}
     return examples, notes | {heading: f"{count:,} left out" for heading, count in counts.items() if count}
+
+
+def _refusal(error: InvalidData | UsageError, path: Path, name: str, *, is_first: bool) -> InvalidData:
+    """Words a reader's error for the person who uploaded ``name``. ``is_first``: no example came before it."""
+    message = str(error)[:2000]
+    lacks_names = is_first and isinstance(error.__cause__, NoExample)
+    is_of_example = not lacks_names and _LINE.match(message.removeprefix(str(path)))
+    message = _OPTIONS.sub(f". {_NAMES_ADVICE}" if lacks_names else "", message).replace(str(path), name[:100])
+    reason_code = error.reason_code or ("bad_example" if is_of_example else "examples_format")
+    return InvalidData(message, reason_code=reason_code)
