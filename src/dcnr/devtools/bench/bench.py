@@ -40,6 +40,7 @@ BENCHMARKS = {
     "serve": ("dcnr.devtools.bench.serve", "inference speed and quality against llama.cpp; latency"),
     "structured": ("dcnr.devtools.bench.structured", "speed of structured output, against free text"),
     "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
+    "chat-data": ("dcnr.devtools.bench.chat_data", "CPU time and memory of adding a million chat examples"),
     "encoder": ("dcnr.devtools.bench.encoder", "speed and memory of the text encoder, against transformers"),
     "people": ("dcnr.devtools.bench.people", "time of review and freezing with 100,000 submissions"),
     "documents": ("dcnr.devtools.bench.documents", "quality of search and answers; speed of the index"),
