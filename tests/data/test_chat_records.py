@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import bz2
 import csv
+import datetime
 import gzip
 import io
 import json
@@ -14,6 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import openpyxl
 import pyarrow as pa
 import pytest
 import zstandard
@@ -317,7 +319,29 @@ def test_examples_in_an_older_encoding_keep_their_letters(tmp_path: Path, name: 
     assert "cp1250 (guessed" in notes["read as"]
 
 
-def test_a_workbook_is_refused_with_how_to_save_it(tmp_path: Path) -> None:
+def test_a_workbook_gives_the_examples_of_its_sheets(tmp_path: Path) -> None:
+    workbook = openpyxl.Workbook()
+    workbook.active.append(["Read this first"])
+    sheets = {name: workbook.create_sheet(name) for name in ("Fees", "Old", "Dates")}
+    for row in (["Our club"], [], [None, "Frage", "Antwort"], [None, "Rabatt?", 0.1], [], [None, "Two\nlines?", 7]):
+        sheets["Fees"].append(row)
+        sheets["Old"].append(row)
+    sheets["Fees"]["C4"].number_format, sheets["Old"].sheet_state = "0%", "hidden"
+    for row in (["Answer", "Question"], [datetime.date(2026, 5, 1), "When?"]):
+        sheets["Dates"].append(row)
+    workbook.save(path := tmp_path / "a.xlsx")
+    notes: dict[str, str] = {}
+    conversations = list(read_conversations([path], {}, notes=notes))
+    expected = [turns("Rabatt?", "10%"), turns("Two\nlines?", "7"), turns("When?", "2026-05-01")]
+    assert [list(conversation.messages) for conversation in conversations] == expected
+    assert conversations[1].where == f"{path}, sheet 'Fees', row 6"
+    assert "without the sheet 'Sheet'" in notes["read as"]
+    assert is_chat([path], {})
+    with pytest.raises(InvalidData, match="expected 'Typo' because of --column"):
+        list(read_conversations([path], {"prompt": "Typo"}))
+
+
+def test_a_damaged_workbook_is_refused_with_how_to_save_it(tmp_path: Path) -> None:
     for name in ("a.xlsx", "a.csv"):
         with pytest.raises((InvalidData, UsageError), match="CSV UTF-8"):
             list(read_conversations([saved(tmp_path / name, b"PK\x03\x04")], {}))

@@ -1,4 +1,4 @@
-"""Streams the records of JSON, csv, tsv and parquet files with chat examples, each as its fields by name."""
+"""Streams the records of JSON, csv, tsv, XLSX and parquet files with chat examples, each as its fields by name."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +20,7 @@ from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS
 from dcnr.data.compressed import DAMAGED, decompressed
 from dcnr.data.tables import dialect as dialects
 from dcnr.data.tables.dialect import SEPARATORS, UNQUOTED, CsvError, Dialect
+from dcnr.data.tables.series import composed
 from dcnr.data.text import json_records, parquet_records
 from dcnr.data.text_files import encoding_of_file, open_text
 from dcnr.decoding import UTF8, encoding_note, encoding_of, is_unicode
@@ -29,6 +30,7 @@ from dcnr.model.io.file_kinds import COMPRESSED, NUMPY, common_kind, kind_of, ot
 RECORD_BYTES_MOST = 16 << 20
 """Memory limit for the text of one record of a JSON or csv file. A character takes 1 to 4 bytes."""
 READ_CHARACTERS = 1 << 18
+WORKBOOKS = (".xlsx", ".xlsm")
 _JSON = re.compile(r'\s*(\[\s*[\[{\]]|\{\s*")')
 
 Record = tuple[str, Mapping[str, object]]
@@ -63,6 +65,9 @@ class RecordFile:
         path, kind = self.path, kind_of(self.path)
         if extension(path) in NUMPY:
             raise InvalidData(f"{path}: found arrays of numbers, expected examples for a chat model")
+        if path.suffix.lower() in WORKBOOKS:
+            yield from self._workbook()
+            return
         if kind in ("spreadsheet", "arrow", "parquet"):
             common_kind([path])  # It refuses all but uncompressed parquet files, with advice.
             yield from self._parquet()
@@ -128,12 +133,12 @@ class RecordFile:
 
     # --- csv and tsv ---------------------------------------------------------------------------------------
 
-    def _table(self, encoding: str) -> Iterator[Record]:
-        def is_header(cells: Sequence[str]) -> bool:
-            # Q and A may be data below a header with other names.
-            return has_example([cell for cell in cells if len(cell) > 1 or cell in self.chosen.values()], self.chosen)
+    def _is_header(self, cells: Sequence[str]) -> bool:
+        # Q and A may be data below a header with other names.
+        return has_example([cell for cell in cells if len(cell) > 1 or cell in self.chosen.values()], self.chosen)
 
-        dialect = dialects.dialect_in(self.path, encoding, is_header)
+    def _table(self, encoding: str) -> Iterator[Record]:
+        dialect = dialects.dialect_in(self.path, encoding, self._is_header)
         self.names = header = dialect.header
         fields = self._fields(f", line {dialect.lines}", ". A table begins with a line that names its columns")
         if not self.glance and self._has_stray_quotes(dialect) and dialects.quotes_are_text(self.path, dialect):
@@ -197,6 +202,35 @@ class RecordFile:
                 return any(last > first or len(row) != len(dialect.header) for first, last, row in rows)
         except InvalidData:
             return True
+
+    # --- XLSX ----------------------------------------------------------------------------------------------
+
+    def _workbook(self) -> Iterator[Record]:
+        """Yields the rows of all sheets that have the columns of examples. The other sheets are remarked on."""
+        from dcnr.data.chat.workbooks import sheets_of  # openpyxl takes long to import.
+
+        first_names: Sequence[str] = ()
+        with closing(sheets_of(self.path)) as sheets:
+            for sheet, rows in sheets:
+                top = list(islice(rows, dialects.TITLES_MOST))
+                headers = [[composed(cell.strip()) for cell in cells] for _, cells in top]
+                titles = next((count for count, names in enumerate(headers) if self._is_header(names)), None)
+                if titles is not None:
+                    self.names = headers[titles]
+                    yield from self._sheet(sheet, chain(top[titles + 1 :], rows))
+                elif top:
+                    first_names = first_names or max(headers, key=len)
+                    self.remarks.append(f"without the sheet {sheet!r}, which has no examples")
+        if not self.names:
+            self.names = first_names
+            self._fields("", ". A table begins with a row that names its columns")
+
+    def _sheet(self, sheet: str, rows: Iterator[tuple[int, list[str]]]) -> Iterator[Record]:
+        self._fields(f", sheet {sheet!r}")
+        for number, cells in rows:
+            if [composed(cell.strip()) for cell in cells] != self.names:  # A long sheet may repeat its header.
+                record = {name: cell for name, cell in zip(self.names, cells, strict=False) if name}
+                yield f"sheet {sheet!r}, row {number}", record
 
     # --- parquet -------------------------------------------------------------------------------------------
 

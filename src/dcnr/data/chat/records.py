@@ -22,7 +22,7 @@ from dcnr.data.chat.fields import (
     named,
     plain,
 )
-from dcnr.data.chat.files import RecordFile, extension
+from dcnr.data.chat.files import WORKBOOKS, RecordFile, extension
 from dcnr.data.chat.forms import Message, is_preference, messages_of, tools_of
 from dcnr.data.chat.marks import RECORD_MARKS, is_boolean, is_off
 from dcnr.data.chat.resemblance import has_sentences, resemble_examples
@@ -40,7 +40,7 @@ GLANCED_RECORDS = 20
 """Number of records from which :func:`is_chat` decides."""
 NAMES_MOST = 1000
 """Number of different field names that are remembered for the notes."""
-_EXTENSIONS = (*RECORDS, ".json", *SEPARATED, *PARQUET)
+_EXTENSIONS = (*RECORDS, ".json", *SEPARATED, *WORKBOOKS, *PARQUET)
 _TEXTS = ("content", *REASONING_KEYS)
 _SURROGATES = re.compile("[\ud800-\udfff]+")
 
@@ -184,6 +184,8 @@ def is_chat(paths: Sequence[Path], columns: Mapping[str, str], *, for_chat_model
         chosen = chosen_names(columns)
     except UsageError:
         chosen = {}  # They may be a model's inputs. Otherwise, reading the examples reports them.
+    if for_chat_model and extension(files[0]) in WORKBOOKS:  # Only examples are read from them.
+        return True
     file = RecordFile(files[0], chosen, glance=True)
     records: list[Mapping[str, object]] = []
     with suppress(InvalidData, UsageError), closing(file.records()) as stream:  # The reader reports it.

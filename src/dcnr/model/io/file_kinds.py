@@ -87,7 +87,8 @@ def common_kind(files: Sequence[Path]) -> str:
     (kind,) = kinds
     if kind == "spreadsheet":
         raise UsageError(
-            f"{kinds[kind]}: a spreadsheet: save its table as csv (in Excel 'CSV UTF-8') and add that file"
+            f"{kinds[kind]}: a spreadsheet: save its table as csv (in Excel 'CSV UTF-8') and add that file. Only "
+            "examples for a chat model are read from XLSX, with `dcnr data add FILE --like RELEASE`"
         )
     if kind == "arrow":
         raise UsageError(f"{kinds[kind]}: an arrow file in a folder or a glob: name each arrow file itself")
