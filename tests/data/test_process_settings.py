@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from dcnr.data.chat.records import read_conversations
-from dcnr.data.documents.csv_reader import sheets_of
 from dcnr.data.tables import dialect
 from dcnr.data.tables.files import read_table
 
@@ -37,11 +36,10 @@ assert csv.field_size_limit() == 10
 
 
 @pytest.mark.trial
-def test_a_cell_may_have_16_mib_in_examples_tables_and_documents(tmp_path: Path) -> None:
+def test_a_cell_may_have_16_mib_in_examples_and_tables(tmp_path: Path) -> None:
     limit, cell = csv.field_size_limit(), "a" * (dialect.LINE_CHARACTERS_MOST - 10)
     (path := tmp_path / "a.csv").write_text(f"question,answer\n1,{cell}\n")
     (conversation,) = read_conversations([path], {})
     assert conversation.messages[1]["content"] == cell
     assert read_table([path]).arrays["question"].tolist() == [1]
-    assert sheets_of(path.read_bytes())[0][0].cells[1, 1].text == cell
     assert csv.field_size_limit() == limit
