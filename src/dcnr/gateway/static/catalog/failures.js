@@ -246,12 +246,16 @@ export default {
     de: "Das sind zu viele Beispiele auf einmal. Verteile sie auf mehrere Dateien.",
   },
   "failure.examples_format": {
-    en:
-      "The examples in this file could not be read. Save it as CSV (UTF-8), with the names Question and Answer in " +
-      "the first row.",
+    en: "No examples could be read from this file. Save it as CSV, with the names Question and Answer in the first row.",
     de:
-      "Die Beispiele in dieser Datei ließen sich nicht lesen. Speichere sie als CSV (UTF-8), mit „Question“ und " +
-      "„Answer“ in der ersten Zeile.",
+      "Aus dieser Datei ließen sich keine Beispiele lesen. Speichere sie als CSV, mit „Frage“ und „Antwort“ in der " +
+      "ersten Zeile.",
+  },
+  "failure.bad_example": {
+    en: "One example in this file cannot be read. The details name its line: correct or remove it, and upload again.",
+    de:
+      "Ein Beispiel in dieser Datei ist nicht lesbar. Die Details nennen seine Zeile: Korrigiere oder entferne sie " +
+      "und lade die Datei neu hoch.",
   },
   "failure.daily_quota": {
     en: "This exceeds the daily limit for submissions. Submit less, or try again tomorrow.",
