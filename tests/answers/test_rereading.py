@@ -61,7 +61,8 @@ class UpgradedClub(Club):
 
     def store_document(self, document, reader=READER_VERSION):
         self.run_for(1)
-        return self.ask(m.AddDocument(text=document.to_bytes(), reader=reader))
+        same_path = (info.id for info in self.ask(m.ListDocuments()).documents if info.name == document.name)
+        return self.ask(m.AddDocument(text=document.to_bytes(), reader=reader, replaces=next(same_path, "")))
 
     def edit(self, name, old="", new=""):
         return self.store_document(read(name, FILES[name].replace(old, new)))
@@ -78,6 +79,8 @@ async def test_a_correction_outlasts_the_rereading_of_its_own_and_other_document
         assert [club.edit(*edit)["new"] for _ in range(2)] == [True, False]
         found = await club.served(tmp_path)
         assert [source.passage.text for source in found.sources] == [RELEASED["fees.md"]["Fees"]]
+    for version in club.ask(m.ListHistory())["versions"]:
+        club.ask(moderate(version["id"], "delete"))
     assert not has(club.objects, "March")
     assert not has(club.objects, "leaks")
 

@@ -110,6 +110,7 @@ async def correct_a_list(page, ben):
 @pytest.mark.trial
 async def test_a_reviewed_correction_answers_its_question_until_it_is_withdrawn(local, tmp_path, monkeypatch):
     monkeypatch.setattr("dcnr.cli.documents.state_folder", lambda: tmp_path / "state")
+    monkeypatch.setattr("dcnr.cli.documents_add.state_folder", lambda: tmp_path / "state")
     await run(local, "model", "promote", "tiny")
     ana, ben, cem = [await run(local, "people", "add", name, "--json") for name in ("Ana", "Ben", "Cem")]
     await call(ana, "api/v1/serving")  # The model loads meanwhile.

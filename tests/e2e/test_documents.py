@@ -4,6 +4,7 @@ import asyncio
 import io
 import json
 import re
+import shutil
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -15,7 +16,6 @@ import dcnr
 from dcnr.cli.gateway import KEYS
 from dcnr.cli.main import app
 from dcnr.config import LIMITS
-from dcnr.data.documents.folders import Origins
 from dcnr.data.documents.reader import READER_VERSION, Reader
 from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
@@ -44,6 +44,7 @@ def local(tmp_path_factory):
 @pytest.fixture
 def run(local, tmp_path, monkeypatch):
     monkeypatch.setattr("dcnr.cli.documents.state_folder", lambda: tmp_path / "state")
+    monkeypatch.setattr("dcnr.cli.documents_add.state_folder", lambda: tmp_path / "state")
 
     def invoke(*words, code=0, typed=None):
         done = CliRunner().invoke(app, list(map(str, words)), input=typed, env={"DCNR_NETWORK": local.address})
@@ -79,6 +80,7 @@ def test_a_folder_is_added_searched_updated_and_pruned(run, local, tmp_path, mon
 
     for name in ("a scan.pdf", "photo.jpg", "old/boats.pdf"):
         (club / name).unlink()
+    (club / "old").rmdir()
     write(club, {"FEES.MD": "# Fees\nPupils pay forty."})
     expected = {"club/FEES.MD": "replaced", "club/a[2J.txt": "unchanged", "club/old/boats.pdf": "vanished"}
     assert added(run, club) == expected
@@ -152,8 +154,7 @@ def test_a_long_document_that_has_changed_keeps_its_former_passages(run, local):
     question = {"role": "user", "content": "Which?"}
     examples = [RatedExample(prompt=(question,), chosen="This [1]", passages=(one.id,)) for one in first.passages]
     with dcnr.connect(local.address) as net:
-        net.add_document(first)
-        net.add_document(second, reader=2)
+        net.add_document(second, reader=2, replaces=net.add_document(first)["id"])
         assert [one is not None for one in net.add_passages(examples)[0]] == [False] + [True] * 119
 
 
@@ -166,15 +167,75 @@ def test_no_note_hides_another(run, local, tmp_path):
     assert [part for part in ("1252", f'"{ADDRESSING}"', "community-v1") if part not in result["note"]] == []
 
 
-def test_pruning_spares_documents_of_another_machine_or_folder_with_the_same_name(tmp_path):
-    write(tmp_path, {"mine/notes/a.md": "Mine", "usb/notes/b.md": "Unplugged"})
-    first = Origins(tmp_path / "record.json", ())
-    assert [name for name, _ in first.named(tmp_path / "usb/notes")] == ["notes/b.md"]
-    first.save()
-    (tmp_path / "usb/notes/b.md").unlink()
-    origins = Origins(tmp_path / "record.json", {"notes/b.md", "notes/theirs.md"})
-    list(origins.named(tmp_path / "mine/notes"))
-    assert [origins.vanished(tmp_path / folder / "notes") for folder in ("mine", "usb")] == [[], ["notes/b.md"]]
+def names(run, command="list"):
+    return [listed.get("distinct_name") or listed["name"] for listed in run("documents", command, "--json")]
+
+
+def test_only_its_own_path_replaces_a_document_with_other_text(run, local, tmp_path, monkeypatch):
+    def add_minutes(month, text):
+        file = write(tmp_path / month, {"minutes.md": text}) / "minutes.md"
+        (result,) = run("documents", "add", file, "--json")
+        file.unlink()
+        return result
+
+    add_minutes("january", "We decided to buy a kiln.")
+    assert "stays searchable" in add_minutes("february", "The party is on the lawn.")["note"]
+    january, february = names(run)
+    found = (run("documents", "search", word, "--json")[0]["name"] for word in ("kiln", "lawn"))
+    assert (january != february, *found) == (True, january, february)
+    assert add_minutes("january", "Nothing was decided.")["result"] == "replaced"
+    assert add_minutes("elsewhere", "The party is on the lawn again.")["result"] == "replaced"
+    assert not [file for file in local.home.rglob("*") if file.is_file() and b"january" in file.read_bytes()]
+
+    run("documents", "remove", "minutes.md", code=2)
+    kept, other = names(run)
+    run("documents", "choose", kept)
+    assert names(run) == ["minutes.md"]
+    run("documents", "restore", other)
+    assert names(run) == [kept, other]
+
+    monkeypatch.setattr("dcnr.cli.documents.sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    earlier = run("documents", "history", "--json")[0]["number"]
+    assert f"other versions {earlier} (minutes.md)" in run("documents", "remove", kept, typed="\n", code=1)
+    assert len(names(run, "history")) == 2
+    run("documents", "remove", kept, other, typed="y\n")
+    assert names(run) == names(run, "history") == []
+
+
+def test_the_names_that_an_earlier_version_has_recorded_still_replace_and_a_restored_version_stays(run, tmp_path):
+    club = write(tmp_path / "club", {"fees.md": "Thirty euros.", "keys.md": "Ask Ana."})
+    added(run, club)
+    (record,) = (tmp_path / "state/documents").iterdir()
+    record.write_text(json.dumps({"club/fees.md": str(club / "fees.md")}))
+    write(club, {"fees.md": "It is free."})
+    assert added(run, club) == {"club/fees.md": "replaced", "club/keys.md": "unchanged"}
+    run("documents", "restore", "fees.md")
+    write(club, {"keys.md": "They are lost."})
+    assert added(run, club) == {"club/fees.md": "kept", "club/keys.md": "replaced"}
+    assert added(run, club, "--overwrite")["club/fees.md"] == "replaced"
+
+
+def test_only_deleted_files_are_pruned_and_they_can_be_restored(run, tmp_path):
+    write(tmp_path, {"private/diary.md": "Dear diary.", "usb/share/theirs.md": "Elsewhere."})
+    share = write(tmp_path / "share", {"rules.md": "Lock up.", "old/a.md": "Oars.", "disk/b.md": "Boats."})
+    (share / "linked").symlink_to(tmp_path / "private")
+    assert added(run, share, tmp_path / "usb/share")[str(share / "linked")] == "skipped"
+    (tmp_path / "usb/share/theirs.md").unlink()
+    share.rename(tmp_path / "unmounted")
+    write(share, {"NOT_MOUNTED": ""})
+    assert added(run, share, "--prune", code=1) == {"share/NOT_MOUNTED": "skipped", str(share): "failed"}
+    shutil.rmtree(share)
+    (tmp_path / "unmounted").rename(share)
+    shutil.rmtree(share / "old")
+    (share / "disk/b.md").unlink()
+    results = added(run, share, "--prune", code=1)
+    assert (results["share/old/a.md"], results[str(share / "disk")]) == ("removed", "failed")
+    assert (len(names(run)), names(run, "history")) == (3, ["share/old/a.md"])
+    run("documents", "restore", "share/old")
+    (share / "disk").rmdir()
+    assert "share/old/a.md" not in added(run, share, "--prune")
+    run("documents", "remove", "b.md")
+    assert (len(names(run)), names(run, "history")) == (3, [])
 
 
 async def test_a_large_pdf_is_uploaded_for_review_and_a_larger_one_is_refused(run, local):
@@ -253,8 +314,8 @@ async def test_a_person_searches_and_uploads_and_a_producer_removes(run, local, 
             await page.get_by_role("button", name=button).click()
             await shows(page, said)
         assert await overflowing_fonts(page) == []
-        page.once("dialog", lambda dialog: dialog.accept())
         await page.get_by_role("button", name="Remove <b>fees.md").click()
+        await page.get_by_role("dialog").get_by_role("button", name="Remove").click()
         await shows(page, "<b>fees.md was removed", "There are none yet")
 
 
@@ -284,13 +345,13 @@ def test_a_folder_names_the_corrections_that_it_ends_and_asks_before_it_overwrit
         return asyncio.run(send(local.address, message))
 
     def upload(text):
-        replaces = run("documents", "list", "--json")[0]["id"]
+        (replaces,) = (info["id"] for info in run("documents", "list", "--json") if "rules" in info["name"])
         id = call(m.UploadDocument(key=cem, text=read("rules.md", text).to_bytes(), replaces=replaces))["id"]
         call(m.ReviewSubmission(key=ida, submission=id, approve=True))
 
-    monkeypatch.setattr("dcnr.cli.documents.offer_encoder", lambda *_, **__: None)
+    monkeypatch.setattr("dcnr.cli.documents_add.offer_encoder", lambda *_, **__: None)
     cem, ida = (run("people", "add", name, "--json")[0]["key"] for name in ("Cem Cox", "Ida Ito"))
-    club = write(tmp_path / "club", {"rules.md": RULES})
+    club = write(tmp_path / "club", {"rules.md": RULES, "tea.md": "Tea is free."})
     added(run, club)
     prompt, fees = ({"role": "user", "content": QUESTION},), read("rules.md", RULES).passages[0].id
     correction = RatedExample(prompt=prompt, chosen=ANSWER, rejected="60 euros.", passages=(fees,), public=True)
@@ -303,12 +364,12 @@ def test_a_folder_names_the_corrections_that_it_ends_and_asks_before_it_overwrit
 
     upload(RULES.replace("60", "80"))
     assert "kept      club/rules.md: a newer version was uploaded as rules.md" in run("documents", "add", club, "--yes")
-    assert added(run, club, "--overwrite") == {"club/rules.md": "replaced"}
+    assert added(run, club, "--overwrite")["club/rules.md"] == "replaced"
     upload(RULES.replace("60", "90"))
     (club / "rules.md").unlink()
-    assert added(run, club, "--prune") == {"club/rules.md": "kept"}
-    monkeypatch.setattr("dcnr.cli.documents.sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    assert added(run, club, "--prune")["club/rules.md"] == "kept"
+    monkeypatch.setattr("dcnr.cli.documents_add.sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
     for typed, result in (("\n", "kept"), ("y\n", "removed")):
-        assert added(run, club, "--prune", typed=typed) == {"club/rules.md": result}
+        assert added(run, club, "--prune", typed=typed)["club/rules.md"] == result
     assert "outdated (passage gone)" in run("examples", "show", id)
     run("examples", "remove", id, "--delete")

@@ -78,7 +78,7 @@ def test_a_stale_takeover_destroys_nothing_of_a_fresher_standby_or_the_old_store
         net.promote("base")
         ana, ben, dan = (net.add_person(name).key for name in ("Ana", "Ben", "Dan"))
         regretted, erased_later = submit(founder, ana, "regretted")[0], submit(founder, ana, "erased later")[0]
-        net.add_document(document("fees.md", "forty euros"))
+        fees = net.add_document(document("fees.md", "forty euros"))["id"]
         club.copied(stale, fresh)
         until(
             lambda: all(
@@ -92,7 +92,8 @@ def test_a_stale_takeover_destroys_nothing_of_a_fresher_standby_or_the_old_store
         assert not single_copy
         assert files_with(fresh.home, "precious")
         call(founder, m.WithdrawExamples(key=ana, submissions=(regretted,)))
-        net.add_document(document("fees.md", "fifty euros"))
+        net.add_document(document("fees.md", "fifty euros"), replaces=fees)
+        net.moderate(fees, "delete")
         call(founder, m.UploadDocument(key=ana, text=document("keys.md", "flowerpot").to_bytes()))
         link, cem = net.create_join_link(), "dcnr-person-cem"
         call(founder, m.JoinByLink(secret=link.secret, key=cem, name="Cem"))

@@ -2,7 +2,6 @@
 
 import asyncio
 from contextlib import aclosing, asynccontextmanager
-from dataclasses import replace
 
 import aiohttp
 import pytest
@@ -59,18 +58,6 @@ async def test_an_upload_with_the_name_or_most_of_the_text_of_a_document_offers_
         assert await offered("new.txt", HALL.replace("六十", "八十")) == ["hall.txt"]
         assert await offered("minutes.md", "We recall that students pay 25 euros a year. The roof leaks.") == []
         assert await offered("rules.md", RULES) == []
-
-
-async def test_nothing_is_offered_that_an_older_orchestrator_would_not_replace(tmp_path):
-    class Older(Calls):
-        async def expect(self, message, kind=None):
-            reply = await super().expect(message, kind)
-            return replace(reply, has_versions=False) if isinstance(reply, m.DocumentList) else reply
-
-    calls = Older()
-    calls.orchestrator = community().orchestrator
-    async with offers(calls, tmp_path) as offered:
-        assert await offered("rules.md", "Other rules.") == []
 
 
 @pytest.mark.trial

@@ -1,6 +1,5 @@
 """A document keeps its former passages and its corrected date when its file is read again."""
 
-import json
 from dataclasses import replace
 
 import pytest
@@ -18,6 +17,11 @@ def edition(*texts, title="Fees", heading="", file="first"):
 
 def add(document, reader=0, date=""):
     return m.AddDocument(text=document.to_bytes(), reader=reader, date=date)
+
+
+def edit(orchestrator, request):
+    """Sends a file from the path of the one document."""
+    return orchestrator.ask(replace(request, replaces=listed(orchestrator).id))
 
 
 def listed(orchestrator):
@@ -51,7 +55,7 @@ def test_equal_passages_keep_their_document_and_get_the_new_date():
     orchestrator.ask(add(edition("Oars.")))
     before = listed(orchestrator)
     orchestrator.ask(add(edition("Oars."), 2, "2025"))
-    assert (before.reader, listed(orchestrator)) == (1, replace(before, reader=2, date="2025"))
+    assert (before.reader, listed(orchestrator)) == (1, replace(before, reader=2, date="2025", seen=3))
 
 
 @pytest.mark.parametrize("reread", [False, True])
@@ -61,7 +65,7 @@ def test_a_changed_file_keeps_only_the_former_passages_that_it_still_has(reread,
     orchestrator.ask(add(edition("Oars are\noiled.", "Pupils pay 4", heading="2025")))
     if reread:
         orchestrator.ask(add(edition("Oars are oiled. Pupils pay 4", heading="2025"), 2))
-    orchestrator.ask(add(edition("Oars are oiled. Pupils pay 45", heading=heading, file="second"), 2))
+    edit(orchestrator, add(edition("Oars are oiled. Pupils pay 45", heading=heading, file="second"), 2))
     assert [one.text for one in stored(orchestrator).former] == kept
 
 
@@ -83,7 +87,7 @@ LINK = "Sign (https://example.org/a_(b)) here."
 def test_a_passage_that_an_edit_only_cuts_differently_stays(cited, edited, is_kept):
     orchestrator = Orchestrator({})
     orchestrator.ask(add(edition(cited)))
-    orchestrator.ask(add(edition(*edited, file="second")))
+    edit(orchestrator, add(edition(*edited, file="second")))
     assert [passage.text for passage in stored(orchestrator).former] == [cited] * is_kept
 
 
@@ -92,7 +96,7 @@ def test_a_row_with_the_header_of_earlier_readers_stays_until_an_edit_touches_it
     orchestrator, first = Orchestrator({}), "Monday: Ana | Hall: 1"
     orchestrator.ask(add(edition(first, "Monday: Ben | Hall: 2", "Oars.")))
     orchestrator.ask(add(edition(first, "Friday: Ben | Hall: 2", "Oars."), 2))
-    orchestrator.ask(add(edition(first, row, "Boats.", file="second"), 2))
+    edit(orchestrator, add(edition(first, row, "Boats.", file="second"), 2))
     assert [passage.text for passage in stored(orchestrator).former] == ["Monday: Ben | Hall: 2"] * is_kept
 
 
@@ -119,7 +123,7 @@ def test_an_upload_has_a_date_and_no_passages_that_its_reviewers_do_not_see():
 
 
 @pytest.mark.parametrize("corrected", ["2024-02-29", ""])
-def test_a_corrected_date_lasts_until_a_changed_file_gives_a_new_one(corrected):
+def test_a_corrected_date_lasts_until_the_file_changes(corrected):
     objects = {}
     orchestrator = Orchestrator(objects)
     orchestrator.ask(add(edition("One."), 2, "2025"))
@@ -129,10 +133,10 @@ def test_a_corrected_date_lasts_until_a_changed_file_gives_a_new_one(corrected):
     for request, expected in (
         (add(edition("One."), 3, "2025-01"), corrected),
         (add(edition("Two."), 4, "2025-02"), corrected),
-        (add(edition("Three.", file="second"), 4, "2025-02"), corrected),
+        (add(edition("Three.", file="second"), 4, "2025-02"), "2025-02"),
         (add(edition("Four.", file="third"), 4, "2026"), "2026"),
     ):
-        orchestrator.ask(request)
+        edit(orchestrator, request)
         assert listed(orchestrator).date == expected
     assert "replaced or removed" in orchestrator.ask(m.SetDocumentDate(document="1", date="")).reason
 
@@ -146,17 +150,10 @@ def test_kept_sentences_change_the_revision_and_last_until_the_file_changes():
         (info,) = Orchestrator(objects).ask(m.ListDocuments(revision=revision)).documents
         assert info.keeps_addressing == keep
     for file, kept in (("first", True), ("second", False)):
-        orchestrator.ask(add(edition("Two.", file=file), 3))
+        edit(orchestrator, add(edition("Two.", file=file), 3))
         assert listed(orchestrator).keeps_addressing == kept
 
 
 @pytest.mark.parametrize("date", ["2025-02-29", "2025-13", "2025-00", "0000", "3.7.2025", "2025\n", "٢٠٢٥"])
 def test_a_date_that_does_not_exist_is_refused(date):
     assert "expected a date" in Orchestrator({}).ask(m.SetDocumentDate(document="1", date=date)).reason
-
-
-def test_the_logged_summary_has_only_the_fields_that_version_0_4_accepts():
-    objects = {}
-    Orchestrator(objects).ask(add(edition("Oars."), 2, "2025"))
-    entry = json.loads(objects[max(key for key in objects if key.startswith("people/submissions/"))])
-    assert sorted(entry["document"]) == ["name", "passages", "size_bytes", "source_sha256"]

@@ -29,8 +29,8 @@ def document(name, *texts):
     ).to_bytes()
 
 
-def add(name, *texts):
-    return m.AddDocument(text=document(name, *texts), by="producer-key")
+def add(name, *texts, replaces=""):
+    return m.AddDocument(text=document(name, *texts), by="producer-key", replaces=replaces)
 
 
 def moderate(submission, action, reason=""):
@@ -57,15 +57,15 @@ def freeze(orchestrator, objects, dataset, documents=()):
 # --- documents ------------------------------------------------------------------------------------------------
 
 
-def test_a_producers_document_needs_no_review_and_replaces_the_one_of_its_name():
+def test_a_producers_document_needs_no_review_and_replaces_the_one_that_it_names():
     objects = {}
     one, other = Orchestrator(objects), Orchestrator(objects)
     first = one.ask(add("rules.md", "old text"))
     assert (first["status"], first["new"], one.ask(add("rules.md", "old text"))["new"]) == ("approved", True, False)
     revision = other.ask(m.ListDocuments()).revision
     assert other.ask(m.ListDocuments(revision=revision)).documents == ()
-    second = one.ask(add("rules.md", "new text"))
-    assert (second["replaced"], has(objects, "old text")) == (True, False)
+    second = one.ask(add("rules.md", "new text", replaces=first["id"]))
+    assert second["replaced"]
     assert [one.id for one in other.ask(m.ListDocuments(revision=revision)).documents] == [second["id"]]
     gone, text = other.ask(m.ReadDocuments(ids=(first["id"], second["id"]))).texts
     assert (gone, DocumentText.from_bytes(text).passages[0].text) == (b"", "new text")
@@ -136,28 +136,28 @@ def test_a_reply_has_as_many_documents_as_fit():
     assert len(orchestrator.ask(m.ReadDocuments(ids=ids)).texts) == 2
 
 
-def test_a_replacement_that_is_killed_at_any_write_leaves_one_text():
+def test_a_replacement_that_is_killed_at_any_write_leaves_no_text_without_an_entry():
     for writes in itertools.count():
         objects = {}
-        Orchestrator(objects).ask(add("rules.md", "old text"))
-        done = Orchestrator(objects).killed_during(add("rules.md", "new text"), writes)
+        old = Orchestrator(objects).ask(add("rules.md", "old text"))["id"]
+        done = Orchestrator(objects).killed_during(add("rules.md", "new text", replaces=old), writes)
         successor = Orchestrator(objects)
-        assert names(successor) == ["rules.md"]
+        (info,) = successor.ask(m.ListDocuments()).documents
         successor.run_for(2 * LIMITS.request_timeout_s + 1)
-        assert has(objects, "old text") != has(objects, "new text")
+        assert (has(objects, "old text"), has(objects, "new text")) == (True, info.id != old)
         if done:
             break
     assert has(objects, "new text")
 
 
-def test_concurrent_and_repeated_replacements_delete_the_texts_that_they_replace():
-    objects = {}
+def test_concurrent_and_repeated_replacements_make_one_document():
+    objects, rule = {}, "The gate is locked at {}"
     orchestrator = Orchestrator(objects)
-    requests = [orchestrator.send(add("rules.md", text)) for text in ("first text", "second text")]
+    requests = [orchestrator.send(add("rules.md", rule.format(hour))) for hour in (8, 9)]
     assert [orchestrator.reply(id)["replaced"] for id in requests] == [False, True]
-    orchestrator.killed_during(add("rules.md", "third text"), 2)
-    assert Orchestrator(objects).ask(add("rules.md", "third text"))["replaced"]
-    assert [has(objects, f"{edition} text") for edition in ("first", "second", "third")] == [False, False, True]
+    orchestrator.killed_during(add("rules.md", rule.format(10)), 2)
+    assert Orchestrator(objects).ask(add("rules.md", rule.format(10)))["replaced"]
+    assert (names(orchestrator), len(orchestrator.ask(m.ListHistory())["versions"])) == (["rules.md"], 2)
 
 
 def test_a_later_dataset_of_a_version_that_an_older_client_has_frozen_is_named_too():
@@ -174,9 +174,9 @@ def test_removal_names_the_datasets_that_hold_any_edition_and_still_exist():
     orchestrator.ask(submit("", "question"))
     first, unused = (orchestrator.ask(add(name, name))["id"] for name in ("rules.md", "unused.md"))
     freeze(orchestrator, objects, "a" * 64, (first,))
-    second = orchestrator.ask(add("rules.md", "changed"))
+    second = orchestrator.ask(add("rules.md", "changed", replaces=first))
     assert second["datasets"] == ["community-v1 (aaaaaaaaaaaa)"]
-    assert "was removed while" in freeze(orchestrator, objects, "b" * 64, (first,)).reason
+    assert "was replaced or removed while" in freeze(orchestrator, objects, "b" * 64, (first,)).reason
     for dataset in ("c" * 64, "d" * 64):
         assert freeze(orchestrator, objects, dataset, (second["id"],)) == {"version": 2}
     del objects[manifest_key("c" * 64)]
@@ -282,11 +282,10 @@ def test_new_kinds_of_entries_wait_until_older_orchestrators_have_stopped():
     orchestrator = Orchestrator(objects).add("Ana", "Ben")
     (id,) = orchestrator.ask(submit("Ana", "question"))["submissions"]
     orchestrator.ask(m.ReviewSubmission(key="Ben", submission=id, reason="unclear"))
-    upload = m.UploadDocument(key="Ana", text=document("b.md", "confidential too"))
-    requests = m.UndoReview(key="Ben", submission=id), moderate(id, "remove"), add("a.md", "confidential"), upload
+    requests = m.UndoReview(key="Ben", submission=id), moderate(id, "remove")
     for request in requests:
         assert "older orchestrator at attic:1" in orchestrator.ask(request).reason
-    assert (has(objects, "confidential"), own(orchestrator, "Ana")) == (False, [("rejected", "unclear")])
+    assert own(orchestrator, "Ana") == [("rejected", "unclear")]
     orchestrator.run_for(2 * LIMITS.lease_s)
     assert all(isinstance(orchestrator.ask(request), dict) for request in requests)
 
@@ -298,6 +297,9 @@ def test_new_kinds_of_entries_wait_until_older_orchestrators_have_stopped():
         "SearchSubmissions",
         "ModerateSubmission",
         "SetDocumentDate",
+        "RestoreDocument",
+        "RetireDocument",
+        "ListHistory",
         "KeepAddressing",
         "AddEncoderPiece",
         "SetEncoder",

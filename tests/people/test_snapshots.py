@@ -12,9 +12,21 @@ import pytest
 from dcnr.documents.content.editions import Details
 from dcnr.errors import DCNRError
 from dcnr.model.graph import json_bytes
-from dcnr.people import erasure, joining, labels, machines, moderation, organizers, reviews, standing, trainings
+from dcnr.people import (
+    erasure,
+    joining,
+    labels,
+    machines,
+    moderation,
+    organizers,
+    reviews,
+    standing,
+    trainings,
+    versions,
+)
 from dcnr.people.actions import Overtaken
 from dcnr.people.directory import Directory, JoinLink, Person, key_sha256
+from dcnr.people.history import History
 from dcnr.people.log import SNAPSHOT_FORMAT
 from dcnr.people.submission import Submission
 from dcnr.people.submissions import Submissions, Version, authored
@@ -69,10 +81,21 @@ def about_submissions(state, rng):
         [
             lambda: state.require(rng.randrange(4), state.position),
             lambda: state.submit(name, {other: True, other + "0": False}, rng.random(), {other: id}, kinds),
-            lambda: moderation.add_document(state, document, rng.choice([name, ""]), {"name": name}, {"unix_s": 1}),
-            lambda: moderation.add_document(
-                state, document, name, {"name": name}, {"unix_s": 1, "by_organizer": name}, state.documents.get(lineage)
+            lambda: versions.add(state, document, rng.choice([name, ""]), {"name": name}, {"unix_s": 1}),
+            lambda: versions.add(
+                state,
+                document,
+                rng.choice([name, ""]),
+                {"name": name},
+                {"unix_s": 1, "by_organizer": name},
+                state.documents.get(lineage),
             ),
+            lambda: versions.restore(state, moderation.find(state, document), {}),
+            lambda: versions.retire(
+                state, moderation.find(state, lineage), {}, rng.choice([None, *state.documents.values()])
+            ),
+            lambda: state.history.count_hour(state.history.hour),
+            lambda: {"do": "hour", "expired": [*state.history.deadlines][:1]},
             lambda: {"do": "rebind", "corrections": {other: rng.choice(REBINDINGS)}},
             lambda: {"do": "encoder", "id": rng.choice(["", other])},
             lambda: moderation.change_details(state, document, {"corrected_date": rng.choice(["", "2025"])}, {}),
@@ -194,6 +217,9 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         Directory._advance_erasure,
         Submissions._erase,
         Submissions._take_out,
+        Submissions._move,
+        Submissions._expire,
+        History,
         Person.to_entry,
     ]
     source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle, trainings.apply)))
@@ -203,4 +229,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (11, "1fa0b91e5694")
+    assert (SNAPSHOT_FORMAT, digest) == (12, "20a479831870")

@@ -51,6 +51,7 @@ def test_a_standby_does_not_lend_its_role_to_a_machine_that_reads_a_session():
 
 def test_these_requests_are_stamped():
     with_key = (m.AddDocument, m.KeepAddressing, m.ModerateSubmission, m.SetDocumentDate, m.SetEncoder)
+    with_key += (m.RestoreDocument, m.RetireDocument)
     with_key += (m.ErasePerson, m.ChangePerson, m.RevokeJoinLink, m.SetOrganizer)
     expected = {request: ["by"] for request in (*with_key, m.CompareStore, m.DeliverSetAside)}
     expected |= {m.FetchGovernorKey: ["machine"], m.ReleaseGovernorKey: ["by"]}

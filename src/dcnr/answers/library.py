@@ -51,6 +51,8 @@ class Library:
         self._threads = Threads()
         self._approved: Mapping[str, str] | None = None
         """Dates of the documents that may be returned, by id; ``None`` = neither an orchestrator nor the index has been asked."""
+        self._distinct_names: Mapping[str, str] = {}
+        """The names that sources show for documents with equal names, by id."""
         self._revision = ""
         self._encoder: str | None = None
         """Id of the community's encoder; '' = it has none; ``None`` = no orchestrator has answered."""
@@ -131,13 +133,16 @@ class Library:
         fits. Raises :class:`Unavailable` if that may be due to a failure of the index."""
         found = await self._search(asked, lambda search: search.passages(limit)) or []
         self._check_found(found)
-        return found
+        return list(map(self._named, found))
 
     async def find(self, messages: Sequence[Mapping[str, Any]], today: str) -> Findings:
         """Returns the excerpts for a conversation's last question on the ISO date ``today``. Raises as :meth:`search` does."""
         findings = await self._search(messages, lambda search: search.findings(today)) or Findings()
         self._check_found(findings.sources)
-        return findings
+        return replace(findings, sources=list(map(self._named, findings.sources)))
+
+    def _named(self, source: Source) -> Source:
+        return replace(source, name=self._distinct_names.get(source.document, source.name))
 
     async def encode(self, texts: Sequence[str]) -> Vectors | None:
         """Returns the unit vectors of short texts; ``None`` while search is by keywords."""
@@ -168,7 +173,8 @@ class Library:
             for table, id in product(("former", "passages"), wanted):
                 for _, source in select(db, "id", id, table):
                     if source.document in approved:
-                        found[id] = with_omissions(replace(source, date=approved[source.document]), self.kept)
+                        dated = replace(self._named(source), date=approved[source.document])
+                        found[id] = with_omissions(dated, self.kept)
             return found
 
         await self._confirm()
@@ -239,6 +245,8 @@ class Library:
         self.community, self.instructions = listed.community, listed.instructions
         if changed:
             self.kept = frozenset(document.id for document in listed.documents if document.keeps_addressing)
+            namesakes = (document for document in listed.documents if document.distinct_name)
+            self._distinct_names = {document.id: document.distinct_name for document in namesakes}
         if changed and (approved := {document.id: document.date for document in listed.documents}) != self._approved:
             self._approved, self._complete = approved, False
         if listed.encoder != self._encoder:

@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from contextlib import suppress
-from itertools import pairwise
 
 from dcnr.answers.library import Library
 from dcnr.documents.calls import Calls, document_texts, list_documents
+from dcnr.documents.content.overlap import word_pairs
 from dcnr.documents.content.passages import DocumentText
-from dcnr.documents.language.folding import fold_for_search
-from dcnr.documents.language.terms import UNSPACED, words
 from dcnr.errors import Unavailable
 from dcnr.protocol import messages as m
 
@@ -25,7 +23,7 @@ _OFFERED = 5
 async def revised_by(upload: DocumentText, calls: Calls, library: Library) -> list[m.DocumentInfo]:
     """Returns the documents that an upload could replace, the likeliest first. There are none if the community has this very file."""
     listed = await list_documents(calls)
-    if not listed.has_versions or any(info.source_sha256 == upload.source_sha256 for info in listed.documents):
+    if any(info.source_sha256 == upload.source_sha256 for info in listed.documents):
         return []
     shares = await _shares(upload, calls, library)
     named = {info.id for info in listed.documents if _stem(upload.name) in (_stem(info.name), _stem(info.added_as))}
@@ -44,18 +42,10 @@ async def _shares(upload: DocumentText, calls: Calls, library: Library) -> dict[
     with suppress(Unavailable):  # Without search, names are still compared.
         for passage in upload.passages[:: max(len(upload.passages) // _PROBES, 1)][:_PROBES]:
             found.update(source.document for source in await library.search(passage.text))
-    uploaded, shares = await asyncio.to_thread(_pairs, upload), {}
+    uploaded, shares = await asyncio.to_thread(word_pairs, upload.passages), {}
     async for id, text in document_texts(calls, [id for id, _ in found.most_common(_COMPARED)]):
         if text:
-            pairs = await asyncio.to_thread(_pairs, await asyncio.to_thread(DocumentText.from_bytes, text))
+            document = await asyncio.to_thread(DocumentText.from_bytes, text)
+            pairs = await asyncio.to_thread(word_pairs, document.passages)
             shares[id] = len(pairs & uploaded) / max(len(pairs), 1)
     return shares
-
-
-def _pairs(document: DocumentText) -> set[int]:
-    """Returns the hashes of all pairs of adjacent words. In a script without spaces, each character counts as a word."""
-    pairs: set[int] = set()
-    for passage in document.passages:
-        runs = words(fold_for_search(passage.text))
-        pairs.update(map(hash, pairwise(part for run in runs for part in (run if UNSPACED.match(run) else [run]))))
-    return pairs

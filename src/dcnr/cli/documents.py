@@ -2,32 +2,27 @@
 
 from __future__ import annotations
 
-import hashlib
-import os
 import sys
 import time
-from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
 from dcnr.cli.connection import find_network, open_client
-from dcnr.cli.documents_encoder import encoder, offer_encoder
-from dcnr.cli.examples import corrections_note
+from dcnr.cli.documents_add import add, consequences, delete_search_index, name_outdated
+from dcnr.cli.documents_encoder import encoder
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import agrees, moment, print_json, print_result, print_table, size, warn
 from dcnr.cli.show.progress import progress_bar
-from dcnr.errors import InvalidData, UnknownName, UsageError
+from dcnr.errors import InvalidData, Refused, UnknownName, UsageError
 from dcnr.roles.state import state_folder
 
 if TYPE_CHECKING:
-    from dcnr.client.blocking import Client
-    from dcnr.documents.content.passages import DocumentText
     from dcnr.protocol.messages import DocumentInfo
 
 _ENCODING_S = 30.0
@@ -35,149 +30,22 @@ _ENCODING_S = 30.0
 _PROGRESS_S = 0.1
 
 app = typer.Typer(help="Manage the documents that the model answers from.", no_args_is_help=True)
+app.command("add")(add)
 
 
-@app.command("add")
-def add(
-    paths: Annotated[
-        list[Path],
-        typer.Argument(
-            exists=True, help="Text, Markdown, HTML, PDF, DOCX, ODT, PPTX, EML, CSV, XLSX or ODS, or folders."
-        ),
-    ],
-    prune: Annotated[bool, typer.Option("--prune", help="Remove the documents whose files have vanished.")] = False,
-    yes: Annotated[
-        bool, typer.Option("--yes", help="Download the encoder for search by meaning without asking.")
-    ] = False,
-    overwrite: Annotated[
-        bool, typer.Option("--overwrite", help="Replace and prune newer versions from the pages without asking.")
-    ] = False,
-    network: NetworkOption = None,
-    json: JsonOption = False,
-) -> None:
-    """Add files and folders, or what has changed in them. Everybody who uses the model can read them."""
-    import asyncio
+class _Version(NamedTuple):
+    """What an argument can name: a version that is in use, or one of the history."""
 
-    from dcnr.data.documents.folders import Origins
-    from dcnr.data.documents.reader import ADVICE, FORMATS, READER_VERSION, Reader, read_bytes
+    id: str
+    number: int
+    name: str
 
-    paths, reader, counts = [Path(os.path.abspath(path)) for path in paths], Reader(), Counter[str]()
+    @staticmethod
+    def of(listed: Mapping[str, Any]) -> _Version:
+        return _Version(listed["id"], listed["number"], listed["name"])
 
-    def report(name: str, result: str, *notes: str) -> None:
-        note = "; ".join(filter(None, notes))
-        counts[result] += 1
-        if json or result != "unchanged":
-            line = f"{result:9} {name}{note and ': '}{note}"
-            print_result(json, {"name": name, "result": result, "note": note}, line)
-
-    def may_overwrite(name: str, action: str) -> bool:
-        """Whether the document with this name is no upload, or the user agrees to the action. Reports one that is kept."""
-        if name not in stored or not stored[name].uploaded or overwrite:
-            return True
-        newer = f"a newer version was uploaded as {stored[name].name} ({moment(stored[name].unix_s)})"
-        if sys.stdin.isatty() and agrees(f"{name}: {newer}. {action}?"):
-            return True
-        report(name, "kept", newer, "--overwrite discards it")
-        return False
-
-    with open_client(network) as net, asyncio.Runner() as runner, progress_bar(in_bytes=False) as progress:
-        listed = net.document_list()
-        # Older orchestrators tell no `added_as`.
-        stored = {
-            document.added_as or document.name: document
-            for document in listed.documents
-            if document.added_as or not document.uploaded
-        }
-        status = net.status()
-        origins = Origins(state_folder() / "documents" / f"{status.community or status.descriptor.peer}.json", stored)
-        files = {name: file for path in paths for name, file in origins.named(path)}
-        origins.save()
-        handled = set(files)
-        try:
-            for done, (name, path) in enumerate(files.items()):
-                if progress:
-                    progress("Reading", done, len(files))
-                try:
-                    if path.suffix.lower() not in FORMATS and path not in paths:
-                        advice = "not a supported format: save it as PDF, DOCX or XLSX"
-                        report(name, "skipped", ADVICE.get(path.suffix.lower(), advice))
-                        continue
-                    data, known = read_bytes(path), stored.get(name)
-                    same_file = known is not None and known.source_sha256 == hashlib.sha256(data).hexdigest()
-                    # An orchestrator that tells no reader would delete the passages that corrections cite.
-                    if known and same_file and not 0 < known.reader < READER_VERSION:
-                        report(name, "unchanged")
-                        continue
-                    if not same_file and not may_overwrite(name, "Replace it with this file"):
-                        continue
-                    document, note = runner.run(reader.read(name, data))
-                    replaces = known.id if known and known.uploaded else ""
-                    reply = net.add_document(document, reader=READER_VERSION, replaces=replaces)
-                    if same_file:
-                        report(name, "reread", note, _addressing(document), corrections_note(reply))
-                    else:
-                        result = "replaced" if reply["replaced"] else "added"
-                        report(name, result, note, _addressing(document), _consequences(reply))
-                except InvalidData as error:
-                    report(name, "failed", str(error))
-        finally:
-            runner.run(reader.aclose())
-        for name in dict.fromkeys(name for path in paths if path.is_dir() for name in origins.vanished(path)):
-            handled.add(name)
-            if not prune:
-                report(name, "vanished", "--prune removes its document")
-            elif may_overwrite(name, "The file is gone. Remove all versions"):
-                report(name, "removed", _consequences(_delete(net, stored[name])))
-    warn(", ".join(f"{count:,} {result}" for result, count in counts.items()) or "no files were found")
-    handled_ids = {stored[name].id for name in handled if name in stored}
-    _name_outdated(document for document in listed.documents if document.id not in handled_ids)
-    readable = any(counts[result] for result in ("added", "replaced", "reread", "unchanged", "kept"))
-    if readable and not listed.encoder and not listed.encoder_off:
-        with open_client(network) as net:
-            offer_encoder(net, may_ask=not stored and sys.stdin.isatty(), yes=yes)
-    if counts["failed"] or not (readable or counts["removed"]):
-        raise typer.Exit(1)
-
-
-def _name_outdated(documents: Iterable[DocumentInfo]) -> None:
-    """Names the documents that older readers have read, and tells how to have them read again."""
-    from dcnr.data.documents.reader import READER_VERSION
-
-    outdated = [document for document in documents if 0 < document.reader < READER_VERSION]
-    if added := ", ".join(document.name for document in outdated if not document.uploaded):
-        warn(f"Older readers have read these documents. Give their files to `dcnr documents add` again: {added}")
-    if uploads := ", ".join(f"{document.number} ({document.name})" for document in outdated if document.uploaded):
-        warn(
-            "Older readers have read these uploads, whose files are not kept. Remove each with `dcnr documents remove NUMBER`, "
-            f"and then upload or add its file again: {uploads}"
-        )
-
-
-def _addressing(document: DocumentText) -> str:
-    from dcnr.documents.grounding.injection_hints import addressing_quotes
-
-    quotes = addressing_quotes(document.title, ((passage.heading, passage.text) for passage in document.passages))
-    quoted = ", ".join(f'"{quote}"' for quote in quotes)
-    return (
-        f"this seems to address the assistant, so it is left out unless you run `dcnr documents keep` (others can be missed): {quoted}"
-        if quotes
-        else ""
-    )
-
-
-def _delete(net: Client, document: DocumentInfo) -> dict[str, Any]:
-    """Deletes a document with all its versions, and the index of `dcnr documents search`. Returns the reply."""
-    from dcnr.answers.search.index import Index
-
-    Index(state_folder() / "search", "").delete()
-    return net.moderate(document.id, "delete")
-
-
-def _consequences(reply: dict[str, Any]) -> str:
-    """Names the datasets and the corrections that have used a replaced or removed document."""
-    datasets = ", ".join(reply["datasets"])
-    holding = f"frozen datasets still hold its text: {datasets}" if datasets else ""
-    return "; ".join(filter(None, (holding, corrections_note(reply))))
+    def __str__(self) -> str:
+        return f"{self.number} ({self.name})"
 
 
 @app.command("list")
@@ -191,7 +59,7 @@ def list_documents(network: NetworkOption = None, json: JsonOption = False) -> N
         rows = (
             (
                 document.number,
-                document.name,
+                document.distinct_name or document.name,
                 document.date or "-",
                 document.passages,
                 size(document.size_bytes),
@@ -202,7 +70,7 @@ def list_documents(network: NetworkOption = None, json: JsonOption = False) -> N
         print_table(("number", "name", "date", "passages", "text", "added"), rows)
         if kept := ", ".join(document.name for document in documents if document.keeps_addressing):
             warn(f"Sentences that address the assistant are kept in: {kept}")
-        _name_outdated(documents)
+        name_outdated(documents)
     else:
         warn("There are no documents yet: `dcnr documents add FOLDER` adds some.")
 
@@ -249,26 +117,136 @@ def keep(
 app.command("encoder")(encoder)
 
 
-@app.command("remove")
-def remove(
-    names: Annotated[list[str], typer.Argument(help="Numbers, names or folders, as `dcnr documents list` shows them.")],
+@app.command("history")
+def history(network: NetworkOption = None, json: JsonOption = False) -> None:
+    """List the replaced and pruned versions that can be restored."""
+    with open_client(network) as net:
+        versions = net.document_history()
+    if json:
+        print_json(*versions)
+    elif versions:
+        rows = (
+            (
+                version["number"],
+                version["name"],
+                moment(version["unix_s"]),
+                version["in_use"] or "-",
+                "-" if version["days_left"] is None else version["days_left"],
+            )
+            for version in versions
+        )
+        print_table(("number", "name", "added", "in use instead", "days left"), rows)
+    else:
+        warn("The history is empty.")
+
+
+@app.command("restore")
+def restore(
+    names: Annotated[
+        list[str], typer.Argument(help="Numbers, names or folders, as `dcnr documents history` shows them.")
+    ],
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Delete documents. Names the frozen datasets that still hold some of their text."""
+    """Bring replaced or pruned versions back.
+
+    A name means the newest version in the history, and a folder its pruned documents. A version in use goes into the history.
+    """
+    with open_client(network) as net:
+        versions = net.document_history()
+        for version in dict.fromkeys(version for name in names for version in _in_history(name, versions)):
+            note = consequences(_carried_out(net.restore_document(version.id), version))
+            fields = {"name": version.name, "number": version.number}
+            print_result(json, fields, f"restored {version}{note and ': '}{note}")
+
+
+def _in_history(given: str, versions: Sequence[Mapping[str, Any]]) -> list[_Version]:
+    """Returns the versions that an argument of ``restore`` means."""
+    newest = {version["lineage"]: version for version in versions}.values()
+    folder = f"{Path(given).as_posix()}/"
+    offered = [version for version in newest if not (version["in_use"] and version["name"].startswith(folder))]
+    numbered = [version for version in versions if given in (str(version["number"]), version["id"])]
+    return _meant(given, list(map(_Version.of, numbered or offered)), "history")
+
+
+@app.command("choose")
+def choose(
+    number: Annotated[str, typer.Argument(help="The number of the document to keep, from `dcnr documents list`.")],
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Keep one of several documents with one name. The others go into its history."""
     with open_client(network) as net:
         documents = net.documents()
-        for document in dict.fromkeys(document for name in names for document in _meant(name, documents)):
-            reply = _delete(net, document)
-            note = _consequences(reply)
+        chosen, *more = _meant(number, documents)
+        others = [other for other in documents if other.name == chosen.name and other is not chosen]
+        if more or not others:
+            raise UsageError(f"{number}: expected one document whose name another one has too")
+        for other in (_Version.of(asdict(document)) for document in others):
+            note = consequences(_carried_out(net.retire_document(other.id, chosen=chosen.id), other))
+            fields = {"name": other.name, "number": other.number}
+            print_result(json, fields, f"moved {other} into the history{note and ': '}{note}")
+
+
+def _carried_out(reply: dict[str, Any], version: _Version) -> dict[str, Any]:
+    """Returns the reply to an action. Raises :class:`Refused` if it has changed nothing, because another one was faster."""
+    if reply["outcome"] == "overtaken":
+        raise Refused(f"{version} was changed or removed meanwhile: look at `dcnr documents list`, and try again")
+    return reply
+
+
+@app.command("remove")
+def remove(
+    names: Annotated[
+        list[str], typer.Argument(help="Numbers, names or folders, as `dcnr documents list` or `history` shows them.")
+    ],
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask in a terminal.")] = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Delete documents with their history, for good.
+
+    First names what goes, and afterwards the frozen datasets that still hold some of its text.
+    """
+    with open_client(network) as net:
+        documents, versions = net.documents(), net.document_history()
+        meant = dict.fromkeys(version for name in names for version in _to_remove(name, documents, versions))
+        for version in meant:
+            along = ", ".join(str(_Version.of(other)) for other in net.document_history(version.id))
+            warn(f"This deletes {version}{along and ', with its other versions '}{along}.")
+        if sys.stdin.isatty() and not yes and not agrees("Nothing can bring that back. Delete it?"):
+            raise typer.Exit(1)
+        delete_search_index()
+        for version in meant:
+            reply = net.moderate(version.id, "delete")
+            note = consequences(reply)
             fields = {key: reply[key] for key in ("datasets", "corrections") if key in reply}
-            print_result(json, {"name": document.name} | fields, f"removed {document.name}{note and ': '}{note}")
+            print_result(json, {"name": version.name} | fields, f"removed {version.name}{note and ': '}{note}")
         tell_mirrored(net, "people")
 
 
-def _meant(given: str, documents: tuple[DocumentInfo, ...]) -> list[DocumentInfo]:
+def _to_remove(given: str, documents: Sequence[DocumentInfo], versions: Sequence[Mapping[str, Any]]) -> list[_Version]:
+    """Returns the versions that an argument of ``remove`` means. A pruned document is removed with all of its versions."""
+    if numbered := [version for version in versions if given in (str(version["number"]), version["id"])]:
+        return list(map(_Version.of, numbered))
+    in_use = [_Version(document.id, document.number, document.name) for document in documents]
+    pruned = {version["lineage"]: _Version.of(version) for version in versions if not version["in_use"]}
+    names_in_use = {document.name for document in documents}
+    meant = set(_meant(given, [*in_use, *(version for version in pruned.values() if version.name not in names_in_use)]))
+    of_pruned = (_Version.of(version) for version in versions if pruned.get(version["lineage"]) in meant)
+    return [*(version for version in in_use if version in meant), *of_pruned]
+
+
+def _meant[Listed: (DocumentInfo, _Version)](
+    given: str, documents: Sequence[Listed], command: str = "list"
+) -> list[Listed]:
+    """Returns the document with this number or name, or those in this folder. Raises :class:`UnknownName`."""
     name = Path(given).as_posix()
-    numbered = [document for document in documents if given in (str(document.number), document.id)]
+    numbered = [
+        document
+        for document in documents
+        if given in (str(document.number), document.id, f"{document.name} #{document.number}")
+    ]
     inside = [document for document in documents if document.name.startswith(f"{name}/")]
     named = [document for document in documents if document.name == name] or [
         document for document in documents if document.name.endswith(f"/{name}")
@@ -276,7 +254,7 @@ def _meant(given: str, documents: tuple[DocumentInfo, ...]) -> list[DocumentInfo
     meanings = (*numbered, *named, *inside[:1])  # One document stands for its folder.
     if len(meanings) != 1:
         found = ", ".join(f"{document.number} ({document.name})" for document in meanings) or "none"
-        raise UnknownName(f"{given}: expected one document or folder of `dcnr documents list`, found {found}")
+        raise UnknownName(f"{given}: expected one document or folder of `dcnr documents {command}`, found {found}")
     return numbered or named or inside
 
 

@@ -57,9 +57,10 @@ class DocumentRequests(ReleaseRequests):
     """The client's methods that manage documents and moderate submissions."""
 
     async def add_document(self, document: DocumentText, *, reader: int = 0, replaces: str = "") -> dict[str, Any]:
-        """Add a document in place of the one with its name. Returns its ``id`` and ``number``, whether it is ``new``, whether it has
-        ``replaced`` another, and the frozen ``datasets`` that hold text of that one. ``corrections``, if present, names those that
-        went back to review. ``reader``: the version of the readers. ``replaces``: the id of an uploaded version, which is otherwise not replaced."""
+        """Add a document, as a new version of the one that has or had the version ``replaces``. Without that, it replaces a producer's
+        document with its name only if they share most of their text. Returns its ``id``, ``number`` and ``lineage``, whether it is
+        ``new``, whether it has ``replaced`` another, the frozen ``datasets`` that hold text of that one, and the numbers of its
+        ``namesakes``. ``corrections``, if present, names those that went back to review. ``reader``: the version of the readers."""
         from dcnr.documents.content.document_date import document_date  # Its word lists would slow down every command.
 
         text = document.to_bytes()
@@ -75,6 +76,18 @@ class DocumentRequests(ReleaseRequests):
     async def keep_addressing(self, document: str | int, *, keep: bool = True) -> None:
         """Let the model read a document's sentences that address the assistant, or leave them out again."""
         await self.document(m.KeepAddressing(document=str(document), keep=keep))
+
+    async def restore_document(self, version: str | int) -> dict[str, Any]:
+        """Put a version of the history, given by its id or number, in use again. Returns the ``outcome``."""
+        return await self.document(m.RestoreDocument(document=str(version)))
+
+    async def retire_document(self, document: str | int, *, chosen: str | int = "") -> dict[str, Any]:
+        """Move a document into the history, with ``chosen`` into that of this other one. Returns the ``outcome``."""
+        return await self.document(m.RetireDocument(document=str(document), chosen=str(chosen)))
+
+    async def document_history(self, document: str | int = "") -> list[dict[str, Any]]:
+        """The versions in the history, the oldest first; with a ``document``, those that its removal deletes too."""
+        return await document_calls.list_history(self.document, str(document))
 
     async def documents(self) -> tuple[m.DocumentInfo, ...]:
         """The approved documents, the oldest first."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from dataclasses import replace
-from typing import Protocol
+from typing import Any, Protocol
 
 from dcnr.protocol import messages as m
 
@@ -24,6 +24,18 @@ async def list_documents(calls: Calls, revision: str = "") -> m.DocumentList:
         page = await calls.expect(m.ListDocuments(after=documents[-1].number), m.DocumentList)
         documents += page.documents
     return replace(page, revision=page.revision if page.revision == first.revision else "", documents=tuple(documents))
+
+
+async def list_history(
+    ask: Callable[[m.ListHistory], Awaitable[dict[str, Any]]], document: str = ""
+) -> list[dict[str, Any]]:
+    """Returns the versions of all pages of :class:`~dcnr.protocol.documents.ListHistory`."""
+    page = await ask(m.ListHistory(document=document))
+    versions: list[dict[str, Any]] = page["versions"]
+    while page.get("more"):
+        page = await ask(m.ListHistory(after=versions[-1]["number"]))
+        versions += page["versions"]
+    return versions
 
 
 async def document_texts(calls: Calls, ids: Sequence[str]) -> AsyncGenerator[tuple[str, bytes]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict
 from typing import Any
@@ -16,7 +17,7 @@ from dcnr.documents.calls import list_documents
 from dcnr.documents.content.document_date import document_date
 from dcnr.documents.content.passages import DocumentText
 from dcnr.documents.grounding.injection import omitted_spans
-from dcnr.errors import UnknownName
+from dcnr.errors import UnknownName, UsageError
 from dcnr.gateway.contributions import addressing_in, key_of, people_of, route
 from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.organizers import as_organizer
@@ -25,6 +26,7 @@ from dcnr.protocol import messages as m
 
 ReadDocument = Callable[[str, bytes], Awaitable[tuple[DocumentText, str]]]
 """Reads a file in a sandbox, given its name and content. Returns its document, and a note on doubts."""
+_POSITION = re.compile("[0-9]{1,15}")
 
 
 def _with_omitted(document: dict[str, Any]) -> dict[str, Any]:
@@ -63,18 +65,20 @@ def routes(read: ReadDocument, reader_version: int) -> tuple[Route, ...]:
         query, people = request.query_params, people_of(request)
         if "organize" in query:  # Only this path has the size limit of files, also in communities' proxies.
             check_caller(request.state.caller_kind, Callers.ORGANIZER, request.url.path)
+        if not _POSITION.fullmatch(query.get("seen", "0")):
+            raise UsageError("seen: expected the number that the list of documents has")
+        seen = int(query.get("seen", "0"))
         async with reading:
             document, note = await read(query.get("name", "").rpartition("/")[2], await request.body())
             date = await asyncio.to_thread(document_date, document)
             offers = await revised_by(document, people.calls, people.library) if "offer" in query else []
         if offers or "compare" in query:
             return {"offers": list(map(asdict, offers)), "document": document.to_json(), "note": note}
-        text, replaces = document.to_bytes(), query.get("replaces", "")[:100]
+        sent: dict[str, Any] = {"text": document.to_bytes(), "date": date, "reader": reader_version}
+        sent |= {"replaces": query.get("replaces", "")[:100], "seen": seen}
         if "organize" in query:
-            added = m.AddDocument(text=text, date=date, reader=reader_version, replaces=replaces)
-            return await as_organizer(request, added) | {"note": note}
-        uploaded = m.UploadDocument(key=key_of(request), text=text, date=date, reader=reader_version, replaces=replaces)
-        return await people.calls.document(uploaded) | {"note": note}
+            return await as_organizer(request, m.AddDocument(**sent)) | {"note": note}
+        return await people.calls.document(m.UploadDocument(key=key_of(request), **sent)) | {"note": note}
 
     return (
         route("documents", listing, MEMBERS),

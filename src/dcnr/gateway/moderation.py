@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from starlette.requests import Request
@@ -9,6 +10,7 @@ from starlette.requests import Request
 from dcnr.answers.corrections.paraphrases import Matcher
 from dcnr.answers.corrections.unanswered import GROUPED_MOST, frequent_questions
 from dcnr.completions.fields import Fields
+from dcnr.documents.calls import list_history
 from dcnr.errors import Refused
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.organizers import as_organizer, organizer_route
@@ -53,14 +55,32 @@ async def _moderate(request: Request, fields: Fields) -> dict[str, Any]:
     return await _as_moderator(request, message)
 
 
+def _document(fields: Fields) -> dict[str, Any]:
+    """Returns the fields of a request that name a document, and the state in which the person saw it."""
+    return {"document": fields.text("id")[:100], "seen": fields.integer("seen", 0, 0, NUMBER_MOST)}
+
+
 async def _keep_addressing(request: Request, fields: Fields) -> dict[str, Any]:
     if fields.get("keep") is None:
         raise fields.wrong("keep", "true or false")
-    return await _as_moderator(request, m.KeepAddressing(document=fields.text("id")[:100], keep=fields.flag("keep")))
+    return await _as_moderator(request, m.KeepAddressing(keep=fields.flag("keep"), **_document(fields)))
 
 
 async def _set_date(request: Request, fields: Fields) -> dict[str, Any]:
-    return await as_organizer(request, m.SetDocumentDate(document=fields.text("id")[:100], date=fields.text("date")))
+    return await as_organizer(request, m.SetDocumentDate(date=fields.text("date"), **_document(fields)))
+
+
+async def _restore(request: Request, fields: Fields) -> dict[str, Any]:
+    return await as_organizer(request, m.RestoreDocument(**_document(fields)))
+
+
+async def _retire(request: Request, fields: Fields) -> dict[str, Any]:
+    message = m.RetireDocument(document=fields.text("id")[:100], chosen=fields.text("chosen")[:100])
+    return await as_organizer(request, message)
+
+
+async def _history(request: Request, fields: Fields) -> dict[str, Any]:
+    return {"versions": await list_history(partial(_as_moderator, request), request.query_params.get("id", "")[:100])}
 
 
 async def _summary(request: Request, fields: Fields) -> dict[str, Any]:
@@ -70,6 +90,9 @@ async def _summary(request: Request, fields: Fields) -> dict[str, Any]:
 ROUTES = (
     organizer_route("documents", _summary),
     organizer_route("documents/date", _set_date, post=JSON),
+    organizer_route("documents/restore", _restore, post=JSON),
+    organizer_route("documents/retire", _retire, post=JSON),
+    route("documents/history", _history, MODERATORS),
     route("moderation", _moderate, MODERATORS, post=JSON),
     route("moderation/search", _search, MODERATORS, post=JSON),
     route("unanswered/search", _unanswered, MODERATORS, post=JSON),

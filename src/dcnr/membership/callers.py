@@ -111,6 +111,7 @@ _CALLS: dict[Access, tuple[str, ...]] = {
         *("FreezeCandidate", "OpenVote", "CloseVote"),
         *("GetTraining", "RequestTraining", "CancelTraining", "ReportTraining"),
         *("AddDocument", "SetDocumentDate", "KeepAddressing", "AddEncoderPiece", "SetEncoder"),
+        *("ListHistory", "RestoreDocument", "RetireDocument"),
     ),
     _ADMINISTRATORS: (
         *("CreateInvite", "CreateCopyInvite", "RevokeInvite", "ListInvites", "BlockPeer"),

@@ -16,12 +16,12 @@ def has_withdrawn_text(state: Submissions, dataset: str, queued: Collection[str]
     for submission in filter(None, map(state.by_id.get, (*state.withdrawn, *state.private, *queued))):
         if submission.trains and submission.was_approved(version.position):
             return True
-        if submission.id in version.documents and not _has_newer_edition(state, submission):
+        if submission.id in version.documents and not _has_only_expired(state, submission):
             return True
     return False
 
 
-def _has_newer_edition(state: Submissions, document: Submission) -> bool:
-    """Whether an official version of a document was only deleted because a later one has replaced it. Nobody has taken its text back."""
-    later = (other for other in state.lineages[document.lineage] if other.number > document.number)
-    return not document.author and any(not other.author and other.status != WITHDRAWN for other in later)
+def _has_only_expired(state: Submissions, document: Submission) -> bool:
+    """Whether an official version has expired in the history of a document that still exists. Nobody has taken its text back."""
+    has_official = any(not other.author and other.status != WITHDRAWN for other in state.lineages[document.lineage])
+    return document.id in state.history.expired and not document.author and has_official

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Any
+from collections.abc import Iterable, Iterator
 
-from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
+from dcnr.errors import Refused, UnknownName, UsageError
 from dcnr.people import versions
 from dcnr.people.actions import Decision, Overtaken
 from dcnr.people.log import Entry
@@ -72,26 +71,6 @@ def check_new(state: Submissions, source_sha256: str) -> None:
 def attribution(actor: Actor, unix_s: float) -> Entry:
     """Returns the fields of an entry that say who acts, and when."""
     return {"by": actor.key, "unix_s": unix_s} | ({"by_organizer": actor.organizer} if actor.organizer else {})
-
-
-def add_document(
-    state: Submissions,
-    id: str,
-    author: str,
-    document: Mapping[str, Any],
-    who: Entry,
-    previous: Submission | None = None,
-) -> Entry | None:
-    """Logs a stored document as a version of ``previous``. ``who``: who acts, and when.
-
-    Older orchestrators ignore ``succeeds``, and keep both versions. They delete what an entry ``replaces``."""
-    if id in state.withdrawn:
-        raise Unavailable("the document took too long to be stored: add it again")
-    if id in state.by_id:
-        return None
-    deleted = [] if author else [version.id for version in versions.official(state, previous)]
-    entry = who | {"do": "document", "id": id, "person": author, "document": dict(document), "replaces": deleted}
-    return entry | ({"succeeds": previous.id} if previous else {})
 
 
 def change_details(state: Submissions, id: str, details: Entry, who: Entry) -> Entry | None:

@@ -220,7 +220,7 @@ def _take_out(state: Submissions, id: str, decision: Entry, unix_s: float) -> En
 def predecessor(state: Submissions, entry: Mapping[str, Any], name: str) -> Submission | None:
     """Returns the version in use of the document that one which was set aside has replaced."""
     if not entry["person"] and (named := versions.named(state, name)):
-        return named
+        return named[0]
     earlier = _earlier_version(state, entry)
     return earlier and state.documents.get(earlier.lineage)
 

@@ -14,7 +14,7 @@ REMOVED = "removed"
 UNANSWERED = "unanswered"
 """The status of a question that the documents do not answer. It is neither reviewed nor trained on."""
 REPLACED = "replaced"
-"""The status of an approved version of a document while a later one is in use."""
+"""The status of a version of a document that was in use, and is in the :mod:`~.history`."""
 OUTDATED = "outdated"
 """The status of a correction whose passage is gone, with none in its place."""
 
@@ -60,6 +60,16 @@ class Submission:
     suspended: Mapping[str, Any] | None = None
     """While a correction's passages have changed and it is not approved again: its ``references`` before that, its ``reviews`` if it was
     approved with them, and the ``changes``, each the ids of a passage and of its successor ('' = none)."""
+
+    @property
+    def name(self) -> str:
+        """A document's name; '' = it is an example."""
+        return str((self.document or {}).get("name", ""))
+
+    @property
+    def is_upload(self) -> bool:
+        """Whether a document comes from a member or an organizer, and not from a producer's file."""
+        return bool(self.author or self.organizer)
 
     @property
     def source_sha256(self) -> str | None:

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
+from itertools import takewhile
 from typing import Any
 
 from dcnr.documents.content.editions import Details
@@ -16,6 +17,7 @@ from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, Unavailable, UnknownName
 from dcnr.people.directory import Person
 from dcnr.people.examples import RatedExample
+from dcnr.people.history import History
 from dcnr.people.labels import placeholder
 from dcnr.people.log import DAMAGED, DOCUMENT, Entry, LogState, text_key
 from dcnr.people.submission import (
@@ -113,7 +115,12 @@ class Submissions(LogState):
         self.lineages: dict[str, list[Submission]] = {}
         """All versions of each document, the oldest first, by the id of that one."""
         self.documents: dict[str, Submission] = {}
-        """The version in use of each document that has one, by its lineage. It is the one that was approved last."""
+        """The version in use of each document that has one, by its lineage."""
+        self.history = History()
+        self.lineage_changed_at: dict[str, int] = {}
+        """Number of the newest log entry about any version of each document, by its lineage, in ascending order."""
+        self.lineages_named: dict[str, dict[str, None]] = {}
+        """The lineages that have or had an official version with each name."""
         self.details: dict[str, Details] = {}
         """The details of each document, by its id. They are not in ``Submission.document``, where older orchestrators refuse new fields."""
         self.revision = 0
@@ -129,7 +136,7 @@ class Submissions(LogState):
         self._cursors: dict[str, int] = {}
         """For each reviewer, the number of submissions at the beginning of ``all`` that offer nothing to review."""
         self._unsettled: dict[str, Submission] = {}
-        """The versions whose approval the present entry has begun or ended, by their lineage."""
+        """A version that the present entry has changed, by its lineage: one whose approval has begun or ended, if there is one."""
 
     # --- queries --------------------------------------------------------------------------------------------
 
@@ -153,6 +160,11 @@ class Submissions(LogState):
             for example in later
             if example.status == APPROVED and example.approved_at <= position and not example.document
         )
+
+    def changed_lineages(self, after: int) -> list[str]:
+        """Returns the lineages that have changed after a log position, the latest first."""
+        changed_at = self.lineage_changed_at
+        return list(takewhile(lambda lineage: changed_at[lineage] > after, reversed(changed_at)))
 
     def next_version(self, position: int) -> int:
         """The number that freezing at a log position gives: that of the newest version if no example has changed since."""
@@ -255,8 +267,9 @@ class Submissions(LogState):
             raise Unavailable("a person was erased while the examples were frozen: try again")
         if dataset in self.datasets:
             return None
-        if not self.withdrawn.isdisjoint(documents):  # Its removal could not name this dataset.
-            raise Unavailable("a document was removed while the examples were frozen: try again")
+        replaced = (id for id in documents if id in self.by_id and self.by_id[id].status == REPLACED)
+        if any(replaced) or not self.withdrawn.isdisjoint(documents):  # Its removal could not name this dataset.
+            raise Unavailable("a document was replaced or removed while the examples were frozen: try again")
         existing = 0 < version <= len(self.versions)
         if existing and not held_out and self.next_version(position) == version:
             return {"do": "dataset", "dataset": dataset, "version": version, "documents": list(documents)}
@@ -295,11 +308,13 @@ class Submissions(LogState):
         yield from (("details", [id, asdict(details)]) for id, details in self.details.items())
         yield from (("documents", version.id) for version in self.documents.values())
         yield "datasets", {dataset: version.number for dataset, version in self.datasets.items()}
+        yield "history", self.history.to_row()
         yield "kinds", self.kinds
         yield "encoder", self.encoder
         yield "withdrawn", sorted(self.withdrawn, key=str)
         for name in (
             "private",
+            "lineage_changed_at",
             "queued",
             "emptied",
             "erased",
@@ -325,7 +340,7 @@ class Submissions(LogState):
                 if submission.status != WITHDRAWN:
                     of_author[submission.id] = submission
                 if submission.document:
-                    self.lineages.setdefault(submission.lineage, []).append(submission)
+                    self._file(submission)
             case "versions":
                 self.versions.append(Version(**dict(zip(Version.__slots__, value, strict=True))))
             case "held_out":
@@ -335,6 +350,8 @@ class Submissions(LogState):
             case "documents":
                 self.documents[self.by_id[value].lineage] = self.by_id[value]
                 self.revision ^= self._document_hash(value)
+            case "history":
+                self.history = History.from_row(value)
             case "datasets":
                 self.datasets = {dataset: self.versions[number - 1] for dataset, number in value.items()}
             case "encoder":
@@ -377,6 +394,11 @@ class Submissions(LogState):
                 self._erase(str(entry["person"]))
             case "details":
                 self._change_details(entry)
+            case "restore" | "retire":
+                self._move(self.by_id[entry["id"]], entry)
+            case "hour":
+                self.history.hour += 1
+                self._expire(entry["expired"])
             case "rebind":
                 for id, rebinding in entry["corrections"].items():
                     self._rebind(self.by_id[id], rebinding["changes"], rebinding["references"])
@@ -410,26 +432,51 @@ class Submissions(LogState):
             self.counts[PENDING] += 1
             self._barred.update(submission.barred)
             if submission.document:
-                self.lineages.setdefault(submission.lineage, []).append(submission)
+                self._file(submission)
+                self._unsettled.setdefault(submission.lineage, submission)
             self._judge(submission)
+
+    def _file(self, version: Submission) -> None:
+        self.lineages.setdefault(version.lineage, []).append(version)
+        if not version.author:
+            self.lineages_named.setdefault(version.name, {})[version.lineage] = None
 
     def _add_document(self, entry: Entry, *, unconfirmed: bool) -> None:
         id, summary, details = entry["id"], entry["document"], _updated(Details(), entry)
-        lineage = id
-        if previous := self.by_id.get(entry.get("succeeds") or next(iter(entry["replaces"]), "")):
+        # Only the entries of version 0.6.0 and older have ``replaces``, which deletes versions at once.
+        lineage, deleted = id, entry.get("replaces", ())
+        if previous := self.by_id.get(entry.get("succeeds") or next(iter(deleted), "")):
             # A member could claim any file, to inherit a producer's decision about sentences that address the assistant.
             same_file = not entry["person"] and previous.source_sha256 == summary.get("source_sha256")
-            details, lineage = details.after(self.details[previous.id], same_file=same_file), previous.lineage
-        self._withdraw(entry["replaces"])
+            if same_file or "replaces" in entry:
+                details = details.after(self.details[previous.id], same_file=same_file)
+            lineage = previous.lineage
+        self._expire(deleted)
         self.details.setdefault(id, details)
         content = {"document": summary, "lineage": lineage, "organizer": entry.get("by_organizer", "")}
         self._add(id, entry["person"], float(entry["unix_s"]), trains=False, unconfirmed=unconfirmed, **content)
         self.by_id[id].entries.append(self.position)
 
+    def _move(self, version: Submission, entry: Entry) -> None:
+        """Restores a version from the history, or retires its document."""
+        lineage, chosen = self.lineages[version.lineage], self.by_id.get(entry.get("chosen", ""))
+        if entry["do"] == "restore":
+            self.history.restore(version, lineage)
+        else:
+            self.history.retire(lineage, chosen)
+        version.entries.append(self.position)
+        for changed in filter(None, (version, chosen)):
+            self._unsettled[changed.lineage] = changed
+
+    def _expire(self, ids: Sequence[str]) -> None:
+        self.history.expired.update(ids)
+        self._withdraw(ids)
+
     def _change_details(self, entry: Entry) -> None:
         id = entry["id"]
         before = self._document_hash(id)
         self.details[id] = _updated(self.details[id], entry)
+        self._unsettled[self.by_id[id].lineage] = self.by_id[id]
         if "reader" not in entry:  # Somebody has decided it.
             self.by_id[id].entries.append(self.position)
         if self.by_id[id].status == APPROVED:
@@ -524,17 +571,21 @@ class Submissions(LogState):
             self._changed_at = self.position
             if submission.document:
                 self._unsettled[submission.lineage] = submission
+        if submission.document:
+            self._unsettled.setdefault(submission.lineage, submission)
         self.counts[submission.status] -= 1
         self.counts[status] += 1
         submission.status, submission.changed_at = status, self.position
 
     def _settle(self, lineage: str, cause: Submission) -> None:
-        """Puts the version of a document in use that was approved last. ``cause``: the version whose status has changed."""
-        standing = [version for version in self.lineages[lineage] if version.status in (APPROVED, REPLACED)]
-        current = max(standing, key=lambda version: (version.approved_at, version.number), default=None)
-        for version in standing:
-            if (version is current) != (version.status == APPROVED):
+        """Puts the version of a document in use that was approved last and is not retired. ``cause``: the version that has changed."""
+        current = next(iter(self.history.candidates(self.lineages[lineage])), None)
+        for version in self.lineages[lineage]:
+            if version.status in (APPROVED, REPLACED) and (version is current) != (version.status == APPROVED):
                 self._become(version, APPROVED if version is current else REPLACED)
+        self.history.follow(self.lineages[lineage])
+        self.lineage_changed_at.pop(lineage, None)
+        self.lineage_changed_at[lineage] = self.position
         if current is self.documents.get(lineage):
             return
         if previous := self.documents.pop(lineage, None):

@@ -12,7 +12,7 @@ NEVER_ANY = "never any"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddDocument(Message):
-    """Adds a producer's document without a review, in place of the one with its name. Answered by a :class:`~.people.Document`."""
+    """Adds a producer's document without a review. Answered by a :class:`~.people.Document`."""
 
     text: bytes
     """A serialized :class:`~dcnr.documents.content.passages.DocumentText`."""
@@ -22,7 +22,10 @@ class AddDocument(Message):
     date: str = ""
     """The date that was found in the document, as in :class:`DocumentInfo`."""
     replaces: str = ""
-    """Id of the approved document that this one replaces, whatever its name. Only so can it replace an uploaded version."""
+    """Id of a version of the document that this one replaces, whatever its name. An uploaded version is only replaced if it is this
+    very one. Without it, a producer's file replaces a document with its name if they share most of their text."""
+    seen: int = 0
+    """:attr:`DocumentInfo.seen` of ``replaces``. With it, the addition is overtaken if another version has come in use."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +40,8 @@ class UploadDocument(Message):
     """Version of the readers that have made the text; 0 = the first, or the gateway is too old to tell."""
     replaces: str = ""
     """Id of the document of which this is a new version. It takes that one's place when it is approved."""
+    seen: int = 0
+    """As in :class:`AddDocument`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +73,12 @@ class DocumentInfo(Message):
     """Whether a producer lets the model read the document's sentences that address the assistant."""
     added_as: str = ""
     """The name under which a producer's file would replace the document, which may be that of an earlier version; '' = none."""
+    lineage: str = ""
+    """Id of the document's first version."""
+    seen: int = 0
+    """The log position of the last change to any of its versions, which an action on the document sends back."""
+    distinct_name: str = ""
+    """The name with the number, if another listed document has the same name; otherwise ''."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,6 +123,8 @@ class SetDocumentDate(Message):
     date: str
     """As in :class:`DocumentInfo`."""
     by: CallerKey = ""
+    seen: int = 0
+    """:attr:`DocumentInfo.seen`; 0 = the caller acts on the present state."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,6 +134,36 @@ class KeepAddressing(Message):
     document: str
     keep: bool
     by: CallerKey = ""
+    seen: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreDocument(Message):
+    """Puts a version of the history in use again. The fields and the answer are those of :class:`SetDocumentDate`."""
+
+    document: str
+    by: CallerKey = ""
+    seen: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RetireDocument(Message):
+    """Moves a document into the history, unless another version has come in use. Answered by a :class:`~.people.Document`."""
+
+    document: str
+    """Id or number of the version in use."""
+    chosen: str = ""
+    """Id or number of the version in use of another document, to which this one yields; '' = it is pruned."""
+    by: CallerKey = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListHistory(Message):
+    """Asks for a page of the ``versions`` in the history whose numbers are above ``after``. Answered by a :class:`~.people.Document`."""
+
+    after: int = 0
+    document: str = ""
+    """Id or number of a version. With it, the reply lists the others that its removal deletes too."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -183,7 +226,7 @@ class SearchSubmissions(Message):
     submission: str = ""
     """Only the submission with this id or number, whatever the other fields say."""
     summary: bool = False
-    """Whether the reply only says what needs attention: ``corrections`` whose passages have changed, and two counts."""
+    """Whether the reply only says what needs attention: ``corrections`` whose passages have changed, and counts."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -244,7 +287,15 @@ class CorrectionList(Message):
 
 CorrectionRequest = SubmitQuestion | ListCorrections
 EncoderRequest = AddEncoderPiece | SetEncoder | ReadEncoderPiece
+HistoryRequest = RestoreDocument | RetireDocument | ListHistory
 DocumentRequest = (
-    AddDocument | UploadDocument | ListDocuments | ReadDocuments | SetDocumentDate | KeepAddressing | EncoderRequest
+    AddDocument
+    | UploadDocument
+    | ListDocuments
+    | ReadDocuments
+    | SetDocumentDate
+    | KeepAddressing
+    | EncoderRequest
+    | HistoryRequest
 )
 ModerationRequest = UndoReview | ListToCorrect | SearchSubmissions | ModerateSubmission

@@ -8,7 +8,16 @@ from typing import get_args, get_type_hints
 
 from dcnr.errors import NotInThisVersion
 from dcnr.protocol.base import CallerKey, Message
-from dcnr.protocol.documents import AddDocument, KeepAddressing, ModerateSubmission, SearchSubmissions, SetDocumentDate
+from dcnr.protocol.documents import (
+    AddDocument,
+    KeepAddressing,
+    ListHistory,
+    ModerateSubmission,
+    RestoreDocument,
+    RetireDocument,
+    SearchSubmissions,
+    SetDocumentDate,
+)
 from dcnr.protocol.erasure import ErasePerson, GetErasurePlan, ListErasable
 from dcnr.protocol.health import CleanUp, PlanCleanup
 from dcnr.protocol.machines import ListMachines, ProposeMachine
@@ -71,6 +80,9 @@ class AsOrganizer(Message):
     add_document: AddDocument | None = None
     set_document_date: SetDocumentDate | None = None
     keep_addressing: KeepAddressing | None = None
+    list_history: ListHistory | None = None
+    restore_document: RestoreDocument | None = None
+    retire_document: RetireDocument | None = None
     search_submissions: SearchSubmissions | None = None
     moderate_submission: ModerateSubmission | None = None
 

@@ -46,7 +46,8 @@ class Details:
         return self.found_date if self.corrected_date is None else self.corrected_date
 
     def after(self, previous: Details, *, same_file: bool) -> Details:
-        """Returns these details with the correction of the previous edition, unless a changed file gives a new date."""
+        """Returns these details with the decisions about the previous edition. Entries of version 0.6.0 and older also pass a
+        corrected date on to a changed file, unless that gives a new one."""
         if same_file:
             return replace(self, corrected_date=previous.corrected_date, keeps_addressing=previous.keeps_addressing)
         if self.found_date in ("", previous.found_date):

@@ -32,6 +32,11 @@ _QUESTION = "\nQuestion: "
 CITATION = re.compile(r"\[(\d+(?:, ?\d+)*)\]")
 PASSAGE_ID = re.compile(r"[0-9a-f]{32}")
 _DATE = re.compile(r"([0-9]{4})(?:-([0-9]{2}))?(?:-([0-9]{2}))?")
+_YEAR_S = 365.2425 * 86400
+_YEARS_AHEAD = 5
+"""Most years by which a date that a person sets lies in the future, as that of a plan or a price list may."""
+_RELEASE_YEAR = 2027
+"""A clock that shows an earlier year is wrong."""
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters other than tab and line feed, and lone surrogates."""
 LINK_TARGET = re.compile(r"(?i)\s\((?:https?://|[+0][\d-]{6}|[^\s()@]+@)(?:[^\s()]|\([^\s()]*\))+\)")
@@ -93,7 +98,7 @@ class DocumentText:
     inherited: tuple[Inherited, ...] = ()
     """The text that is older than this edition."""
     changed: tuple[Passage, ...] = ()
-    """Passages of a deleted edition that this one has changed, and that corrections refer to. Pages show them only in their reviews."""
+    """Passages of a deleted edition that corrections refer to, as version 0.6.0 has stored them. Pages show them only in reviews."""
 
     @property
     def citable(self) -> tuple[Passage, ...]:
@@ -163,8 +168,9 @@ def _text(value: Any, key: str, most: int) -> str:
 def check_size(size_bytes: int) -> None:
     """Raises :class:`InvalidData` unless a serialized document of this size can be stored."""
     if size_bytes > DOCUMENT_BYTES:
+        # The size is not named, because readers stop as soon as they are beyond the limit.
         raise InvalidData(
-            f"a document has at most {DOCUMENT_BYTES >> 20} MiB of text, found {size_bytes / 2**20:.1f}: divide it",
+            f"a document has at most {DOCUMENT_BYTES >> 20} MiB of text, and this one has more: divide it",
             reason_code="too_large",
         )
 
@@ -179,6 +185,13 @@ def check_date(date: str) -> None:
         raise InvalidData(
             f"expected a date such as 2025-07-31, 2025-07 or 2025, found {date[:40]!r}", reason_code="wrong_date"
         )
+
+
+def check_year(date: str, unix_s: float) -> None:
+    """Raises :class:`InvalidData` if a valid date is so far after the time ``unix_s`` that it must be a typing error."""
+    latest = max(1970 + int(unix_s / _YEAR_S), _RELEASE_YEAR) + _YEARS_AHEAD
+    if date and int(date[:4]) > latest:
+        raise InvalidData(f"expected a date up to the year {latest}, found {date}", reason_code="far_date")
 
 
 def with_passages(question: str, passages: Mapping[int, Passage]) -> str:

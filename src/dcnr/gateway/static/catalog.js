@@ -6,6 +6,7 @@ import chat from "./catalog/chat.js";
 import erasure from "./catalog/erasure.js";
 import failures from "./catalog/failures.js";
 import health from "./catalog/health.js";
+import history from "./catalog/history.js";
 import lending from "./catalog/lending.js";
 import organize from "./catalog/organize.js";
 import page from "./catalog/page.js";
@@ -22,6 +23,7 @@ export const CATALOG = {
   ...erasure,
   ...failures,
   ...health,
+  ...history,
   ...lending,
   ...organize,
   ...page,

@@ -120,15 +120,18 @@ class Moderation:
         datasets = [] if message.action == "reopen" else await submissions.datasets_holding(affected)
         return outcome | {"submission": (await self._described([submission]))[0], "datasets": datasets}
 
-    async def search(self, message: m.SearchSubmissions) -> dict[str, Any]:
+    async def search(self, message: m.SearchSubmissions, actor: Actor) -> dict[str, Any]:
         """Returns one page of matching submissions, newest first, and the cursor ``before`` of the next page; 0 = there is none."""
         state = await self._rebinding.check()
         if message.summary:
-            pending = (
-                version for lineage in state.lineages.values() for version in lineage if version.status == PENDING
+            versions_of_all = (version for lineage in state.lineages.values() for version in lineage)
+            pending, paused = (
+                [version for version in versions_of_all if version.status == PENDING],
+                Rebinding.waiting(state),
             )
-            counts = {"documents": sum(1 for _ in pending), "unanswered": state.counts[UNANSWERED]}
-            return counts | await self._rebinding.named(self._rebinding.waiting(state))
+            reviewable = sum(submission.is_reviewable(actor.organizer) for submission in (*pending, *paused))
+            counts = {"documents": len(pending), "unanswered": state.counts[UNANSWERED], "reviewable": reviewable}
+            return counts | await self._rebinding.named(paused)
         if message.submission:
             found_one = moderation.find(state, message.submission)
             (described,) = await self._described([found_one])

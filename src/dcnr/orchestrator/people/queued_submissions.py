@@ -13,6 +13,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.people import versions
 from dcnr.people.actions import outcome_of
 from dcnr.people.directory import Person
 from dcnr.people.examples import RatedExample, check_batch
@@ -92,7 +93,7 @@ class QueuedSubmissions(StoredSubmissions):
         What the person has ``seen`` is not compared, because only the store knows the present state."""
         waiting, retracted, state = await self._queue()
         own = [*state.by_author.get(person, ()), *(one.id for one in waiting if one.author == person)]
-        chosen = [id for id in own if id not in retracted] if ids is None else ids
+        chosen = [id for id in own if id not in retracted] if ids is None else versions.with_history(state, ids)
         if not {*own, *retracted, *state.withdrawn}.issuperset(chosen):
             raise UnknownName("you have no such submission", reason_code="removed")
 

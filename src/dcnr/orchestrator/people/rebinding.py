@@ -79,11 +79,18 @@ class Rebinding:
         self._dispensable: dict[_Key, list[str]] = {}
         """The missing passages that a correction does without, so that their successors are not searched again."""
         self._indexed: dict[str, _Indexed] = {}
-        self._in_use: dict[str, _Indexed] = {}
+        self._in_use: set[str] = set()
+        """The ids of the indexed versions that are in use."""
+        self._unread: set[str] = set()
+        """The ids of the versions whose texts the store has not had so far."""
         self._present: Counter[str] = Counter()
-        """The ids of all passages of the documents in ``_in_use``."""
-        self._earlier: set[str] = set()
-        """The ids of the passages of other versions, as far as these are stored."""
+        """How many of the versions in use have each passage."""
+        self._earlier: Counter[str] = Counter()
+        """Likewise for the other versions, as far as these are stored."""
+        self._indexed_at = 0
+        """The log position up to which the changes of documents are indexed."""
+        self._newest = 0
+        """Number of the newest log entry that has approved an indexed version."""
         self._checked_at = 0
         """The log position at which the last complete check has begun."""
 
@@ -121,13 +128,10 @@ class Rebinding:
         if not any(rests_on.values()):
             return state
         is_complete = await self._index(state)
-        missing = {key: [id for id in ids if id not in self._present] for key, ids in rests_on.items()}
-        newest = max((current.approved_at for current in state.documents.values()), default=0)
+        missing = {key: [id for id in ids if not self._present[id]] for key, ids in rests_on.items()}
         self._dispensable = {key: ids for key, ids in self._dispensable.items() if missing.get(key) == ids}
         due = [
-            key
-            for key in missing
-            if key not in self._dispensable and self._is_due(state.by_id[key.id], missing[key], newest)
+            key for key in missing if key not in self._dispensable and self._is_due(state.by_id[key.id], missing[key])
         ]
         for start in range(0, len(due), _BATCH_CORRECTIONS):
             rebound = await self._rebound({key: missing[key] for key in due[start : start + _BATCH_CORRECTIONS]})
@@ -139,14 +143,14 @@ class Rebinding:
             self._checked_at = position
         return state
 
-    def _is_due(self, correction: Submission, missing: list[str], newest: int) -> bool:
+    def _is_due(self, correction: Submission, missing: list[str]) -> bool:
         """Whether other passages are missing than the log says, one of their successors is, or a new document may have one."""
-        if correction.status == OUTDATED and newest > max(correction.revised_at, self._checked_at):
+        if correction.status == OUTDATED and self._newest > max(correction.revised_at, self._checked_at):
             return True
         if correction.status == PENDING and not correction.suspended:  # Invented ids must not start a search.
-            return not self._earlier.isdisjoint(missing)
+            return any(self._earlier[id] for id in missing)
         changes = dict(correction.changes)
-        return changes.keys() != set(missing) or any(new and new not in self._present for new in changes.values())
+        return changes.keys() != set(missing) or any(new and not self._present[new] for new in changes.values())
 
     async def _rebound(self, missing: Mapping[_Key, list[str]]) -> dict[_Key, Entry]:
         """Returns each correction's part of the entry ``rebind``, given the passages that it lacks."""
@@ -170,7 +174,8 @@ class Rebinding:
     async def _find_successors(self, changes: list[Change]) -> None:
         """Shows passages to the changes, beginning with the document that has changed last."""
         state, scanned = self._submissions.log.state, 0
-        for current in reversed(list(state.documents.values())):
+        changed = state.changed_lineages(min((change.after for change in changes), default=state.position))
+        for current in filter(None, map(state.documents.get, changed)):
             lineages = (current.lineage, "") if scanned < _SCANNED_PASSAGES else (current.lineage,)
             searching = [
                 change for change in changes if change.lineage in lineages and change.after < current.approved_at
@@ -208,29 +213,38 @@ class Rebinding:
 
     async def _index(self, state: Submissions) -> bool:
         """Reads the versions that are or were approved, each once. Returns whether the store has the texts of all that are in use."""
-        versions = (version for lineage in state.lineages.values() for version in lineage)
-        ids = [version.id for version in versions if version.approved_at and version.status != WITHDRAWN]
-        ids = [id for id in ids if id not in state.private]
-        self._indexed = {id: self._indexed[id] for id in ids if id in self._indexed}
+        position, changed = state.position, state.changed_lineages(self._indexed_at)
+        ids = [version.id for lineage in changed for version in state.lineages[lineage] if version.approved_at]
 
-        async def read(id: str) -> None:
-            if document := await self._document(id):
-                self._indexed[id] = _Indexed(_ids(document.citable), _ids(document.changed))
+        async def follow(id: str) -> None:
+            indexed = self._indexed.get(id)
+            if indexed is None and (document := await self._document(id)):
+                indexed = _Indexed(_ids(document.citable), _ids(document.changed))
+            self._recount(state.by_id[id], indexed)
 
-        await concurrently(self._effects, read, [id for id in ids if id not in self._indexed])
-        in_use = {id: indexed for id, indexed in self._indexed.items() if state.by_id[id].status == APPROVED}
-        for id in in_use.keys() - self._in_use.keys():
-            self._present.update(in_use[id].citable)
-        if ended := self._in_use.keys() - in_use.keys():
-            self._present -= Counter(passage for id in ended for passage in self._in_use[id].citable)
-        self._in_use = in_use
-        self._earlier = set[str]().union(
-            *(
-                indexed.changed if id in in_use else indexed.changed | indexed.citable
-                for id, indexed in self._indexed.items()
-            )
-        )
-        return len(in_use) == len(state.documents)
+        await concurrently(self._effects, follow, list(dict.fromkeys((*ids, *sorted(self._unread)))))
+        self._indexed_at = max(self._indexed_at, position)
+        return len(self._in_use) == len(state.documents)
+
+    def _recount(self, version: Submission, indexed: _Indexed | None) -> None:
+        """Counts the passages of a version as its status demands, in place of how they were counted before."""
+        id = version.id
+        if before := self._indexed.pop(id, None):
+            (self._present if id in self._in_use else self._earlier).subtract(before.citable)
+            self._earlier.subtract(before.changed)
+        self._in_use.discard(id)
+        self._unread.discard(id)
+        if version.status == WITHDRAWN:
+            return
+        if (indexed := indexed or before) is None:
+            self._unread.add(id)
+            return
+        self._indexed[id] = indexed
+        if version.status == APPROVED:
+            self._in_use.add(id)
+            self._newest = max(self._newest, version.approved_at)
+        (self._present if id in self._in_use else self._earlier).update(indexed.citable)
+        self._earlier.update(indexed.changed)
 
     async def _find(self, ids: Iterable[str]) -> dict[str, tuple[Passage, str]]:
         """Returns those of the passages that any version still has, each with the lineage of its document."""

@@ -76,9 +76,7 @@ class People:
         self.submissions = submissions
         self._rebinding = Rebinding(effects, submissions)
         self._moderation = Moderation(effects, submissions, self.directory, self._rebinding, leases.without_moderation)
-        self._documents = StoredDocuments(
-            effects, submissions, self._rebinding, leases.without_moderation, leases.without_organizers
-        )
+        self._documents = StoredDocuments(effects, submissions)
         self._encoder = StoredEncoder(effects, self.submissions)
         self._changes = PeopleChanges(effects, self.directory, self.submissions, rule.votes, leases.without_organizers)
         plans = ErasurePlans(effects, self.directory, self.submissions, rule.votes, releases, sessions)
@@ -221,7 +219,7 @@ class People:
                 await self._confirmed(key)
                 return await self._moderation.to_correct(before)
             case m.SearchSubmissions():
-                return await self._moderation.search(message)
+                return await self._moderation.search(message, actor)
             case m.ModerateSubmission():
                 return await self._rebinding.naming(lambda: self._moderation.moderate(message, actor))
             case m.AddDocument():
@@ -232,6 +230,12 @@ class People:
                 return await self._documents.set_date(message, actor)
             case m.KeepAddressing():
                 return await self._documents.keep_addressing(message, actor)
+            case m.RestoreDocument():
+                return await self._rebinding.naming(lambda: self._documents.restore(message, actor))
+            case m.RetireDocument():
+                return await self._rebinding.naming(lambda: self._documents.retire(message, actor))
+            case m.ListHistory():
+                return await self._documents.history(message)
             case m.ListDocuments():
                 return await self._documents.list(message)
             case m.ReadDocuments():

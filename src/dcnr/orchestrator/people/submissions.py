@@ -21,11 +21,12 @@ from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.labels import revealed
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
-from dcnr.people import labels, moderation, private, reviews
+from dcnr.people import labels, moderation, private, reviews, versions
 from dcnr.people.actions import outcome_of
 from dcnr.people.corrections import kind_of
 from dcnr.people.directory import Person
 from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
+from dcnr.people.history import HOUR_S
 from dcnr.people.log import (
     DOCUMENT,
     LABELS,
@@ -80,6 +81,7 @@ class StoredSubmissions:
         if not self._sweeping:
             self._sweeping = True
             self._effects.flows.start(self._sweep())
+            self._effects.flows.start(self._count_hours())
 
     async def _stored(self) -> list[str]:
         """The ids of all texts in the store."""
@@ -197,7 +199,7 @@ class StoredSubmissions:
             ids = [*state.by_author.get(person, ()), *(text.id for text in left if text and text.author == person)]
             seen = 0
         state.own(person, ids)
-        outcome = outcome_of(None)
+        outcome, ids = outcome_of(None), versions.with_history(state, ids)
         for start in range(0, len(ids), BATCH_EXAMPLES):
             some = ids[start : start + BATCH_EXAMPLES]
             outcome = await self.log.act(partial(reviews.withdraw, ids=some, seen=seen))
@@ -255,6 +257,18 @@ class StoredSubmissions:
                 await self._sweep_labels()
             await effects.pause(limits.text_sweep_s)
 
+    async def _count_hours(self) -> None:
+        """Logs the hours that pass on the monotonic clock while versions in the history have deadlines, and deletes the expired ones."""
+        while True:
+            with suppress(Unavailable):
+                await self.log.fresh()
+            since = self.log.state.history.hour
+            await self._effects.pause(HOUR_S)
+            if due := list(self.log.state.history.deadlines):
+                with suppress(Unavailable):
+                    state = await self.log.commit(lambda state, since=since: state.history.count_hour(since))  # type: ignore[misc]
+                    await self.delete_texts([id for id in due if id in state.withdrawn])
+
     async def _sweep_labels(self) -> None:
         """Deletes the labels that have a tombstone. A store has some if an older version has made it as a copy."""
         tombstones = set(await self._effects.listed(TOMBSTONES))
@@ -272,11 +286,12 @@ class StoredSubmissions:
         own = [one for one in (await self._by_author(person)).values() if documents or not one.document]
         seen = self.log.state.position
         older = [one for one in reversed(own) if not before or one.number < before]
+        along = {submission.id: _withdrawn_along(self.log.state, submission) for submission in older[:PAGE]}
         refused = [one for one in older[:PAGE] if one.status in (REJECTED, REMOVED)]
         histories = dict(zip((one.id for one in refused), await self.histories(refused), strict=True))
         shown = [
-            one | {"reasons": moderation.reasons(histories.get(one["id"], ()))}
-            for one in await self.shown(older[:PAGE])
+            item | {"reasons": moderation.reasons(histories.get(item["id"], ()))} | along[item["id"]]
+            for item in await self.shown(older[:PAGE])
         ]
         return {"submissions": shown, "more": len(older) > PAGE, "total": len(own), "seen": seen}
 
@@ -383,6 +398,13 @@ class StoredSubmissions:
             )
         )
         return {"version": state.datasets[message.dataset].number}
+
+
+def _withdrawn_along(state: Submissions, submission: Submission) -> dict[str, Any]:
+    """Returns the field of a listed document that names what its withdrawal deletes besides."""
+    along = versions.withdrawn_along(state, submission)
+    listed = [{"id": other.id, "name": other.name, "unix_s": other.unix_s} | other.shown_status() for other in along]
+    return {"withdrawn_along": listed} if submission.document else {}
 
 
 def _shown(submission: Submission, text: bytes | None, passages: int | None = None) -> dict[str, Any]:

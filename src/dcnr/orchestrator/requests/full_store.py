@@ -26,6 +26,7 @@ _ADDING = (
     | m.UndoReview
     | m.SetDocumentDate
     | m.KeepAddressing
+    | m.RestoreDocument
     | m.SetEncoder
 )
 

@@ -39,6 +39,7 @@ _FROM_THE_MIRROR = (
 _DECISIONS: dict[str, tuple[type, ...]] = {
     "review": (m.ReviewSubmission, m.UndoReview),
     "moderation": (m.SearchSubmissions, m.ModerateSubmission, m.SetDocumentDate, m.KeepAddressing),
+    "the history of documents": (m.ListHistory, m.RestoreDocument, m.RetireDocument),
     "a change of the encoder": (m.AddEncoderPiece, m.SetEncoder),
     "erasure": (m.RequestErasure, m.ListErasable, m.GetErasurePlan, m.ErasePerson),
     "adding a document": (m.AddDocument, m.UploadDocument),

@@ -20,6 +20,7 @@ _DECISIONS = (
     *(m.RequestErasure, m.ErasePerson),
     *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ReviewSubmission, m.UndoReview, m.ModerateSubmission),
     *(m.AddDocument, m.UploadDocument, m.SetDocumentDate, m.KeepAddressing, m.SetEncoder, m.RecordDataset),
+    *(m.RestoreDocument, m.RetireDocument),
     *(m.LendMachine, m.DecideMachine, m.ProposeMachine),
     *(m.OpenVote, m.CloseVote, m.CastBallot, m.AcceptSetAside),
     *(m.RequestTraining, m.CancelTraining, m.ReportTraining),

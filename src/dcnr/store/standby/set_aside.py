@@ -171,7 +171,7 @@ def _content(entry: Entry, id: str, text: bytes) -> Entry:
         return delivered | {"do": SUBMIT, "example": json.loads(text)}
     details = {"date": entry.get("found_date", ""), "reader": entry.get("reader", 0), "by": entry.get("by", "")}
     details |= {name: entry[name] for name in ("succeeds", "by_organizer") if name in entry}
-    return delivered | details | {"do": DOCUMENT, "text": text.decode(), "replaces": entry["replaces"]}
+    return delivered | details | {"do": DOCUMENT, "text": text.decode(), "replaces": entry.get("replaces", [])}
 
 
 async def _votes(own: Store, lacked: Sequence[str]) -> list[Entry]:

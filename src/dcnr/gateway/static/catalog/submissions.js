@@ -40,14 +40,6 @@ export default {
   },
   "documents.dated": { en: "dated {date}", de: "Stand {date}" },
   "documents.added": { en: "added {time}", de: "hinzugefügt {time}" },
-  "documents.confirm_remove": {
-    en: "Remove {name}? Its text is deleted.",
-    de: "{name} entfernen? Der Text wird gelöscht.",
-  },
-  "documents.kept_by": {
-    en: "These datasets still hold some of its text: {datasets}.",
-    de: "Diese Datensätze enthalten weiterhin Teile des Textes: {datasets}.",
-  },
   "documents.removed": { en: "{name} was removed.", de: "{name} wurde entfernt." },
   "documents.remove_one": { en: "Remove {name}", de: "{name} entfernen" },
   "documents.encoded": { en: "Encoded passages", de: "Eingelesene Textstellen" },
@@ -71,10 +63,6 @@ export default {
   "failure.last_version": {
     en: "The previous version has been withdrawn, so this one has to stay. An organizer can remove it.",
     de: "Die vorige Fassung wurde zurückgezogen, deshalb bleibt diese. Das Orga-Team kann sie entfernen.",
-  },
-  "failure.document_name_taken": {
-    en: "Another document has this name. Replace that one, or rename your file.",
-    de: "Ein anderes Dokument heißt schon so. Ersetze dieses oder benenne deine Datei um.",
   },
   "failure.newer_version": {
     en: "Somebody has just replaced this document. Load the page again, and look at that version first.",

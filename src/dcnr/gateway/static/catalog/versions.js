@@ -12,8 +12,8 @@ export default {
     de: "Die bisherige Fassung gilt, bis deine angenommen ist. Ziehst du deine zurück, gilt sie wieder.",
   },
   "versions.at_once": {
-    en: "Answers use the new version at once, without a review. To go back, you need the old file.",
-    de: "Antworten nutzen die neue Fassung sofort, ohne Prüfung. Für den Weg zurück brauchst du die alte Datei.",
+    en: "Answers use the new version at once, without a review. You can restore the old one for 30 days.",
+    de: "Antworten nutzen die neue Fassung sofort, ohne Prüfung. Die alte kannst du 30 Tage lang wiederherstellen.",
   },
   "versions.pending": {
     en: "{name} waits for review, and then replaces the present version.",
@@ -49,7 +49,7 @@ export default {
   "versions.correction_number": { en: "Number {number}", de: "Nummer {number}" },
   "versions.status_changed": { en: "Passage changed, back in review", de: "Textstelle geändert, erneut in Prüfung" },
   "versions.status_outdated": { en: "Its passage is gone", de: "Textstelle entfallen" },
-  "versions.status_replaced": { en: "Replaced by a newer version", de: "Durch neuere Fassung ersetzt" },
+  "versions.status_replaced": { en: "In the history, not in use", de: "Im Verlauf, gilt nicht mehr" },
 
   "library.help": {
     en: "Add or replace a document, see unanswered questions, remove a submission.",
@@ -91,8 +91,8 @@ export default {
   "library.save": { en: "Save", de: "Speichern" },
   "library.remove_title": { en: "Remove {name}?", de: "{name} entfernen?" },
   "library.remove_help": {
-    en: "Its text is deleted, with all its versions, also those in review. This cannot be undone.",
-    de: "Der Text wird mit allen Fassungen gelöscht, auch ungeprüften. Das lässt sich nicht rückgängig machen.",
+    en: "This is deleted for good, and does not go into the history:",
+    de: "Das wird endgültig gelöscht und kommt nicht in den Verlauf:",
   },
   "failure.wrong_date": {
     en: "Write the date as 2025-07-31, 2025-07 or 2025.",

@@ -1,15 +1,17 @@
 // The community's documents: a search, and the list.
 
+import { useWrite } from "../actions.js";
+import { Confirm } from "../dialogs.js";
 import { Details, Failure } from "../failures.js";
 import { key, PASSAGE_LINK, send, useAction } from "../live.js";
 import { Card, Empty, useSome } from "../parts.js";
 import { Sources } from "../sources.js";
-import { Corrections, DocumentText } from "../submissions.js";
+import { Corrections, DocumentText, keptBy, statusOf } from "../submissions.js";
 import { t } from "../texts.js";
-import { html, useEffect, useState } from "../vendor/htm-preact.js";
+import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
 import { documentDate, moment, number } from "../words.js";
 import { LinkedPassage } from "./passage.js";
-import { Upload } from "./upload.js";
+import { nameOf, Upload } from "./upload.js";
 
 const POLL_MS = 5000;
 const QUERY = t("documents.query");
@@ -57,14 +59,13 @@ function Searching() {
 
 // A moderator's switch for a document's sentences that address the assistant.
 function Keeping({ one, onChanged }) {
-  const [toggle, { busy, error }] = useAction(async () => {
-    await send("api/v1/documents/keep", { id: one.id, keep: !one.keeps_addressing });
-    await onChanged();
-  });
+  const [toggle, { busy, error }] = useWrite((write) =>
+    write("api/v1/documents/keep", { id: one.id, keep: !one.keeps_addressing, seen: one.seen }).finally(onChanged),
+  );
   return html`
     <p class="note">
       ${one.keeps_addressing ? t("documents.addressing_kept") : t("documents.addressing_omitted")}${" "}
-      <button disabled=${busy} onClick=${toggle}>
+      <button disabled=${busy} onClick=${() => toggle()}>
         ${one.keeps_addressing ? t("documents.omit") : t("documents.keep")}
       </button>
     </p>
@@ -78,7 +79,7 @@ export function Listed({ one, onChanged }) {
   return html`
     <details class="listed" onToggle=${({ target }) => target.open && load()}>
       <summary>
-        <bdi>${one.name}</bdi>${" "}
+        <bdi>${nameOf(one)}</bdi>${" "}
         <span class="muted note">
           ${one.date && `${t("documents.dated", { date: documentDate(one.date) })} · `}
           ${t("documents.passages", { count: one.passages })} · ${t("documents.added", { time: moment(one.unix_s) })}
@@ -89,27 +90,63 @@ export function Listed({ one, onChanged }) {
     </details>`;
 }
 
-function AllDocuments({ me }) {
-  const [list, setList] = useState(null);
-  const [said, setSaid] = useState("");
-  const [removal, setRemoval] = useState(null);
-  const [load, loading] = useAction(async () => setList(await send("api/v1/documents")));
-  const [remove, { busy, error }] = useAction(async ({ id, name }) => {
-    if (!confirm(t("documents.confirm_remove", { name }))) return;
-    const reply = await send("api/v1/moderation", { submission: id, action: "delete" });
-    const { datasets } = reply;
-    setRemoval(reply);
-    const kept = datasets.length ? ` ${t("documents.kept_by", { datasets: datasets.join(", ") })}` : "";
-    setSaid(t("documents.removed", { name }) + kept);
-    await load();
-  });
+// Describes a version of the history, or one in review.
+export const describeVersion = ({ name, number, unix_s }) =>
+  `${name} #${number}, ${t("documents.added", { time: moment(unix_s) })}`;
+
+// Asks before it deletes a version for good, and names the others that go with it. `onRemoved` gets a report.
+export function Removal({ document, onRemoved, onChanged, onClose }) {
+  const [along, setAlong] = useState(null);
+  const [load, { error }] = useAction(async () => setAlong(await send(`api/v1/documents/history?id=${document.id}`)));
   useEffect(() => void load(), []);
+  const name = nameOf(document);
+  async function remove(write) {
+    const request = { submission: document.id, action: "delete", seen: document.seen };
+    const reply = await write("api/v1/moderation", request).finally(onChanged);
+    onRemoved(html`
+      <p role="status">${t("documents.removed", { name })}${keptBy(reply)}</p><${Corrections} reply=${reply} />`);
+  }
+  const others = along?.versions.map((version) => `${describeVersion(version)} (${statusOf(version)[1]})`) ?? [];
+  return html`
+    <${Confirm}
+      title=${t("library.remove_title", { name })}
+      action=${t("documents.remove")}
+      goes=${[describeVersion(document), ...others]}
+      disabled=${!along}
+      onConfirm=${remove}
+      onClose=${onClose}
+    >
+      <p>${t("library.remove_help")}</p><${Failure} error=${error} />
+    <//>`;
+}
+
+// Returns what `fetch` has last returned, its error, and a function that calls it again. A late reply is ignored.
+// Lists of documents can be long, so they are not polled.
+export function useFetched(fetch) {
+  const [answer, setAnswer] = useState({});
+  const newest = useRef(0);
+  async function reload() {
+    const request = ++newest.current;
+    const outcome = await fetch().then(
+      (data) => ({ data }),
+      (error) => ({ error }),
+    );
+    if (request === newest.current) setAnswer(({ data }) => ({ data, ...outcome }));
+  }
+  useEffect(() => void reload(), []);
+  return [answer.data, answer.error, reload];
+}
+
+function AllDocuments({ me }) {
+  const [list, error, load] = useFetched(() => send("api/v1/documents"));
+  const [removing, setRemoving] = useState(null);
+  const [report, setReport] = useState(null);
   const [shown, more] = useSome([...(list?.documents ?? [])].reverse(), 20);
   return html`
     <${Searching} />
     <${Card} title="${t("view.documents")}${shown.length ? ` (${number(list.documents.length)})` : ""}">
-      <${Failure} error=${error || loading.error} /><p role="status">${said}</p><${Corrections} reply=${removal} />
-      ${!shown.length && !loading.error && html`<${Empty}>${list ? t("documents.none") : t("common.loading")}<//>`}
+      <${Failure} error=${error} />${report}
+      ${!shown.length && !error && html`<${Empty}>${list ? t("documents.none") : t("common.loading")}<//>`}
       ${shown.map(
         (one) => html`
           <div key=${one.id} class="submission row">
@@ -119,9 +156,8 @@ function AllDocuments({ me }) {
               html`
                 <button
                   class="quiet"
-                  aria-label=${t("documents.remove_one", { name: one.name })}
-                  disabled=${busy}
-                  onClick=${() => remove(one)}
+                  aria-label=${t("documents.remove_one", { name: nameOf(one) })}
+                  onClick=${() => setRemoving(one)}
                 >
                   ${t("documents.remove")}
                 </button>`
@@ -129,8 +165,13 @@ function AllDocuments({ me }) {
           </div>`,
       )}
       ${more}
+      ${
+        removing &&
+        html`
+          <${Removal} document=${removing} onRemoved=${setReport} onChanged=${load} onClose=${() => setRemoving(null)} />`
+      }
     <//>
-    ${list && !me.nobody && html`<${Upload} me=${me} list=${list} onUploaded=${load} />`}`;
+    ${list && !me.nobody && html`<${Upload} me=${me} list=${list} onChanged=${load} />`}`;
 }
 
 export function Documents({ me }) {

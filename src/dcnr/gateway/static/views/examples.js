@@ -132,11 +132,12 @@ const withdrawn = ({ waiting, lacking, datasets }) =>
   (lacking.length ? ` ${t("withdraw.standbys", { standbys: lacking.join(", ") })}` : "");
 
 // Asks before the withdrawal of a `submission`, or without one of all in the `list`.
-function Withdrawal({ submission, list, onConfirm, onClose }) {
+function Withdrawal({ me, submission, list, onConfirm, onClose }) {
   const ofOne = submission?.document ? t("withdraw.document") : t("withdraw.example");
   const unlisted = list.total - list.submissions.length;
+  const along = submission?.withdrawn_along?.map((version) => ({ ...version, author: me.name }));
   const goes = submission
-    ? [titleOf(submission), ...versionsGoing(submission.withdrawn_along)]
+    ? [titleOf(submission), ...versionsGoing(along)]
     : [...list.submissions.map(titleOf), ...(unlisted > 0 ? [t("withdraw.older", { count: unlisted })] : [])];
   const request = submission ? { submission: submission.id, seen: submission.seen } : { all: true, seen: list.seen };
   return html`
@@ -184,7 +185,7 @@ function Own({ me, changes, onEdit }) {
         (submission) => html`<${Submission} key=${submission.id} one=${submission} actions=${actions(submission)} />`,
       )}
       ${end}
-      ${asked && html`<${Withdrawal} ...${asked} onConfirm=${withdraw} onClose=${() => setAsked(null)} />`}
+      ${asked && html`<${Withdrawal} me=${me} ...${asked} onConfirm=${withdraw} onClose=${() => setAsked(null)} />`}
     <//>`;
 }
 

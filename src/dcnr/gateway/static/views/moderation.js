@@ -36,6 +36,8 @@ const DONE = {
   reopen: "moderation.reopened",
   delete: "moderation.deleted",
   date: "moderation.dated",
+  restore: "history.restored_by",
+  retire: "history.retired_by",
   addressing: "moderation.addressing",
   rebind: "moderation.rebound",
 };

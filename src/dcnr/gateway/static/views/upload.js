@@ -1,14 +1,17 @@
 // The upload of a document by a member or an organizer, and the question whether it replaces another one.
 
+import { useWrite } from "../actions.js";
 import { DocumentChanges } from "../comparison.js";
 import { Confirm } from "../dialogs.js";
 import { Details, Failure } from "../failures.js";
-import { ask, useAction } from "../live.js";
 import { Card } from "../parts.js";
 import { Corrections, checkSize, keptBy, statusOf } from "../submissions.js";
 import { rich, t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
 import { bytes } from "../words.js";
+
+// Returns the name of a listed document, with its number if another one has that name too.
+export const nameOf = (document) => document.distinct_name || document.name;
 
 const Audience = ({ trustedOnly }) => html`
   <ul class="audience">
@@ -18,15 +21,30 @@ const Audience = ({ trustedOnly }) => html`
   </ul>`;
 
 function outcomeOf(reply) {
-  const { name, status, new: isNew, replaced } = reply;
-  if (!isNew) return t("upload.duplicate", { name, status: statusOf(reply)[1] });
+  const { name, status, outcome, replaced, previous } = reply;
+  if (outcome === "already" && !previous) return t("upload.duplicate", { name, status: statusOf(reply)[1] });
   if (status === "pending") return t(replaced ? "versions.pending" : "upload.pending", { name });
   return t(replaced ? "versions.replaced" : "upload.added", { name }) + keptBy(reply);
 }
 
-export const Uploaded = ({ reply }) => html`
-  <p role="status">${reply && outcomeOf(reply)}${reply?.note && ` ${t("upload.doubts")}`}</p>
-  <${Details} message=${reply?.note} /><${Corrections} reply=${reply} />`;
+// Says what has become of an upload. With `onRestored`, an organizer can undo a replacement.
+export function Uploaded({ reply, onRestored }) {
+  const [restored, setRestored] = useState(null);
+  const [undo, { busy, error }] = useWrite(async (write) => {
+    const request = { id: reply.previous, seen: reply.seen };
+    setRestored(await write("api/v1/organize/documents/restore", request).finally(onRestored));
+  });
+  if (restored) return html`<p role="status">${t("history.undone", reply)}</p><${Corrections} reply=${restored} />`;
+  return html`
+    <p role="status">${reply && outcomeOf(reply)}${reply?.note && ` ${t("upload.doubts")}`}</p>
+    ${
+      reply?.previous &&
+      onRestored &&
+      !error?.reply &&
+      html`<button class="quiet start" disabled=${busy} onClick=${() => undo()}>${t("history.undo")}</button>`
+    }
+    <${Failure} error=${error} /><${Details} message=${reply?.note} /><${Corrections} reply=${reply} />`;
+}
 
 // Asks which of the `offers` a file replaces. With `mayAdd`, it can also become a document of its own.
 function Offer({ offers, document, mayAdd, organizing, onChosen, onClose }) {
@@ -40,10 +58,15 @@ function Offer({ offers, document, mayAdd, organizing, onChosen, onClose }) {
     <${Confirm}
       title=${t(mayAdd ? "versions.offer" : "versions.replace_title", document)}
       action=${replaces ? replacing : t("upload.submit")}
-      onConfirm=${() => onChosen(replaces)}
+      onConfirm=${(write) =>
+        onChosen(
+          write,
+          offers.find(({ id }) => id === replaces),
+        )}
       onClose=${onClose}
     >
-      ${mayAdd && [...offers.map((offer) => choice(offer.id, t("versions.yes", offer))), choice("", t("versions.no"))]}
+      ${mayAdd && offers.map((offer) => choice(offer.id, t("versions.yes", { name: nameOf(offer) })))}
+      ${mayAdd && choice("", t("versions.no"))}
       ${
         replaces &&
         html`
@@ -56,40 +79,37 @@ function Offer({ offers, document, mayAdd, organizing, onChosen, onClose }) {
 }
 
 // Returns a function that uploads a file, or first shows how it differs from the document that it `replaces`; its
-// state; and the dialog in which the person decides. `onUploaded` gets the reply.
-export function useUpload({ list, organizing, onUploaded }) {
+// state; and the dialog in which the person decides. `onUploaded` gets the reply, and `onChanged` is called whenever
+// the documents may have changed.
+export function useUpload({ list, organizing, onUploaded, onChanged }) {
   const [offer, setOffer] = useState(null);
-  async function post(file, fields) {
+  async function post(write, file, fields) {
     const query = new URLSearchParams({ name: file.name, ...(organizing && { organize: 1 }), ...fields });
-    return { ...(await (await ask(`api/v1/documents/upload?${query}`, { body: file })).json()), name: file.name };
+    const reply = await write(`api/v1/documents/upload?${query}`, file, { once: true }).finally(onChanged);
+    return { ...reply, name: file.name };
   }
-  const [upload, state] = useAction(async (file, replaces) => {
+  const [upload, state] = useWrite(async (write, file, replaces) => {
     checkSize(file, list.upload_bytes);
-    const reply = await post(file, replaces ? { compare: 1 } : { offer: 1 });
+    const reply = await post(write, file, replaces ? { compare: 1 } : { offer: 1 });
     if (!reply.offers) return onUploaded(reply);
     setOffer({ file, document: reply.document, offers: replaces ? [replaces] : reply.offers, mayAdd: !replaces });
   });
+  async function chosen(write, replaced) {
+    onUploaded(await post(write, offer.file, replaced && { replaces: replaced.id, seen: replaced.seen }));
+  }
   const dialog =
-    offer &&
-    html`
-      <${Offer}
-        ...${offer}
-        organizing=${organizing}
-        onChosen=${async (replaces) => onUploaded(await post(offer.file, { replaces }))}
-        onClose=${() => setOffer(null)}
-      />`;
+    offer && html`<${Offer} ...${offer} organizing=${organizing} onChosen=${chosen} onClose=${() => setOffer(null)} />`;
   return [upload, state, dialog];
 }
 
-export function Upload({ me, list, organizing, onUploaded }) {
+export function Upload({ me, list, organizing, onChanged }) {
   const [uploaded, setUploaded] = useState(null);
   const [uploads, setUploads] = useState(0);
-  function done(reply) {
+  function onUploaded(reply) {
     setUploaded(reply);
     setUploads(uploads + 1);
-    onUploaded();
   }
-  const [upload, { busy, error }, dialog] = useUpload({ list, organizing, onUploaded: done });
+  const [upload, { busy, error }, dialog] = useUpload({ list, organizing, onUploaded, onChanged });
   function submit(event) {
     event.preventDefault();
     setUploaded(null);
@@ -107,6 +127,7 @@ export function Upload({ me, list, organizing, onUploaded }) {
         </label>
         <button class="start" disabled=${busy}>${busy ? t("upload.busy") : action}</button>
       </form>
-      <${Failure} error=${error} /><${Uploaded} reply=${uploaded} />${dialog}
+      <${Failure} error=${error} />
+      <${Uploaded} key=${uploaded?.id} reply=${uploaded} onRestored=${organizing && onChanged} />${dialog}
     <//>`;
 }

@@ -3712,32 +3712,36 @@ class GetProvenance(_message.Message):
     def __init__(self, release: _Optional[str] = ..., promoted_only: _Optional[bool] = ...) -> None: ...
 
 class AddDocument(_message.Message):
-    __slots__ = ("text", "by", "reader", "date", "replaces")
+    __slots__ = ("text", "by", "reader", "date", "replaces", "seen")
     TEXT_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
     READER_FIELD_NUMBER: _ClassVar[int]
     DATE_FIELD_NUMBER: _ClassVar[int]
     REPLACES_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     text: bytes
     by: str
     reader: int
     date: str
     replaces: str
-    def __init__(self, text: _Optional[bytes] = ..., by: _Optional[str] = ..., reader: _Optional[int] = ..., date: _Optional[str] = ..., replaces: _Optional[str] = ...) -> None: ...
+    seen: int
+    def __init__(self, text: _Optional[bytes] = ..., by: _Optional[str] = ..., reader: _Optional[int] = ..., date: _Optional[str] = ..., replaces: _Optional[str] = ..., seen: _Optional[int] = ...) -> None: ...
 
 class UploadDocument(_message.Message):
-    __slots__ = ("key", "text", "date", "reader", "replaces")
+    __slots__ = ("key", "text", "date", "reader", "replaces", "seen")
     KEY_FIELD_NUMBER: _ClassVar[int]
     TEXT_FIELD_NUMBER: _ClassVar[int]
     DATE_FIELD_NUMBER: _ClassVar[int]
     READER_FIELD_NUMBER: _ClassVar[int]
     REPLACES_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     key: str
     text: bytes
     date: str
     reader: int
     replaces: str
-    def __init__(self, key: _Optional[str] = ..., text: _Optional[bytes] = ..., date: _Optional[str] = ..., reader: _Optional[int] = ..., replaces: _Optional[str] = ...) -> None: ...
+    seen: int
+    def __init__(self, key: _Optional[str] = ..., text: _Optional[bytes] = ..., date: _Optional[str] = ..., reader: _Optional[int] = ..., replaces: _Optional[str] = ..., seen: _Optional[int] = ...) -> None: ...
 
 class ListDocuments(_message.Message):
     __slots__ = ("revision", "after")
@@ -3748,7 +3752,7 @@ class ListDocuments(_message.Message):
     def __init__(self, revision: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
 
 class DocumentInfo(_message.Message):
-    __slots__ = ("id", "number", "name", "source_sha256", "passages", "size_bytes", "unix_s", "uploaded", "date", "reader", "keeps_addressing", "added_as")
+    __slots__ = ("id", "number", "name", "source_sha256", "passages", "size_bytes", "unix_s", "uploaded", "date", "reader", "keeps_addressing", "added_as", "lineage", "seen", "distinct_name")
     ID_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -3761,6 +3765,9 @@ class DocumentInfo(_message.Message):
     READER_FIELD_NUMBER: _ClassVar[int]
     KEEPS_ADDRESSING_FIELD_NUMBER: _ClassVar[int]
     ADDED_AS_FIELD_NUMBER: _ClassVar[int]
+    LINEAGE_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
+    DISTINCT_NAME_FIELD_NUMBER: _ClassVar[int]
     id: str
     number: int
     name: str
@@ -3773,7 +3780,10 @@ class DocumentInfo(_message.Message):
     reader: int
     keeps_addressing: bool
     added_as: str
-    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., name: _Optional[str] = ..., source_sha256: _Optional[str] = ..., passages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., uploaded: _Optional[bool] = ..., date: _Optional[str] = ..., reader: _Optional[int] = ..., keeps_addressing: _Optional[bool] = ..., added_as: _Optional[str] = ...) -> None: ...
+    lineage: str
+    seen: int
+    distinct_name: str
+    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., name: _Optional[str] = ..., source_sha256: _Optional[str] = ..., passages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., uploaded: _Optional[bool] = ..., date: _Optional[str] = ..., reader: _Optional[int] = ..., keeps_addressing: _Optional[bool] = ..., added_as: _Optional[str] = ..., lineage: _Optional[str] = ..., seen: _Optional[int] = ..., distinct_name: _Optional[str] = ...) -> None: ...
 
 class DocumentList(_message.Message):
     __slots__ = ("revision", "documents", "more", "trusted_only", "encoder", "encoder_off", "community", "instructions", "has_versions")
@@ -3810,24 +3820,56 @@ class DocumentTexts(_message.Message):
     def __init__(self, texts: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class SetDocumentDate(_message.Message):
-    __slots__ = ("document", "date", "by")
+    __slots__ = ("document", "date", "by", "seen")
     DOCUMENT_FIELD_NUMBER: _ClassVar[int]
     DATE_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     document: str
     date: str
     by: str
-    def __init__(self, document: _Optional[str] = ..., date: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
+    seen: int
+    def __init__(self, document: _Optional[str] = ..., date: _Optional[str] = ..., by: _Optional[str] = ..., seen: _Optional[int] = ...) -> None: ...
 
 class KeepAddressing(_message.Message):
-    __slots__ = ("document", "keep", "by")
+    __slots__ = ("document", "keep", "by", "seen")
     DOCUMENT_FIELD_NUMBER: _ClassVar[int]
     KEEP_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     document: str
     keep: bool
     by: str
-    def __init__(self, document: _Optional[str] = ..., keep: _Optional[bool] = ..., by: _Optional[str] = ...) -> None: ...
+    seen: int
+    def __init__(self, document: _Optional[str] = ..., keep: _Optional[bool] = ..., by: _Optional[str] = ..., seen: _Optional[int] = ...) -> None: ...
+
+class RestoreDocument(_message.Message):
+    __slots__ = ("document", "by", "seen")
+    DOCUMENT_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
+    document: str
+    by: str
+    seen: int
+    def __init__(self, document: _Optional[str] = ..., by: _Optional[str] = ..., seen: _Optional[int] = ...) -> None: ...
+
+class RetireDocument(_message.Message):
+    __slots__ = ("document", "chosen", "by")
+    DOCUMENT_FIELD_NUMBER: _ClassVar[int]
+    CHOSEN_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    document: str
+    chosen: str
+    by: str
+    def __init__(self, document: _Optional[str] = ..., chosen: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
+
+class ListHistory(_message.Message):
+    __slots__ = ("after", "document")
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    DOCUMENT_FIELD_NUMBER: _ClassVar[int]
+    after: int
+    document: str
+    def __init__(self, after: _Optional[int] = ..., document: _Optional[str] = ...) -> None: ...
 
 class AddEncoderPiece(_message.Message):
     __slots__ = ("sha256", "data")
@@ -4298,7 +4340,7 @@ class ListPeopleChanges(_message.Message):
     def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ...) -> None: ...
 
 class AsOrganizer(_message.Message):
-    __slots__ = ("key", "get_training", "request_training", "cancel_training", "close_vote", "promote_session", "roll_back_model", "check_organizer", "plan_cleanup", "clean_up", "list_people", "change_person", "list_machines", "propose_machine", "list_erasable", "get_erasure_plan", "erase_person", "list_join_links", "create_join_link", "revoke_join_link", "add_document", "set_document_date", "keep_addressing", "search_submissions", "moderate_submission")
+    __slots__ = ("key", "get_training", "request_training", "cancel_training", "close_vote", "promote_session", "roll_back_model", "check_organizer", "plan_cleanup", "clean_up", "list_people", "change_person", "list_machines", "propose_machine", "list_erasable", "get_erasure_plan", "erase_person", "list_join_links", "create_join_link", "revoke_join_link", "add_document", "set_document_date", "keep_addressing", "list_history", "restore_document", "retire_document", "search_submissions", "moderate_submission")
     KEY_FIELD_NUMBER: _ClassVar[int]
     GET_TRAINING_FIELD_NUMBER: _ClassVar[int]
     REQUEST_TRAINING_FIELD_NUMBER: _ClassVar[int]
@@ -4322,6 +4364,9 @@ class AsOrganizer(_message.Message):
     ADD_DOCUMENT_FIELD_NUMBER: _ClassVar[int]
     SET_DOCUMENT_DATE_FIELD_NUMBER: _ClassVar[int]
     KEEP_ADDRESSING_FIELD_NUMBER: _ClassVar[int]
+    LIST_HISTORY_FIELD_NUMBER: _ClassVar[int]
+    RESTORE_DOCUMENT_FIELD_NUMBER: _ClassVar[int]
+    RETIRE_DOCUMENT_FIELD_NUMBER: _ClassVar[int]
     SEARCH_SUBMISSIONS_FIELD_NUMBER: _ClassVar[int]
     MODERATE_SUBMISSION_FIELD_NUMBER: _ClassVar[int]
     key: str
@@ -4347,6 +4392,9 @@ class AsOrganizer(_message.Message):
     add_document: AddDocument
     set_document_date: SetDocumentDate
     keep_addressing: KeepAddressing
+    list_history: ListHistory
+    restore_document: RestoreDocument
+    retire_document: RetireDocument
     search_submissions: SearchSubmissions
     moderate_submission: ModerateSubmission
-    def __init__(self, key: _Optional[str] = ..., get_training: _Optional[_Union[GetTraining, _Mapping]] = ..., request_training: _Optional[_Union[RequestTraining, _Mapping]] = ..., cancel_training: _Optional[_Union[CancelTraining, _Mapping]] = ..., close_vote: _Optional[_Union[CloseVote, _Mapping]] = ..., promote_session: _Optional[_Union[PromoteSession, _Mapping]] = ..., roll_back_model: _Optional[_Union[RollBackModel, _Mapping]] = ..., check_organizer: _Optional[_Union[CheckOrganizer, _Mapping]] = ..., plan_cleanup: _Optional[_Union[PlanCleanup, _Mapping]] = ..., clean_up: _Optional[_Union[CleanUp, _Mapping]] = ..., list_people: _Optional[_Union[ListPeople, _Mapping]] = ..., change_person: _Optional[_Union[ChangePerson, _Mapping]] = ..., list_machines: _Optional[_Union[ListMachines, _Mapping]] = ..., propose_machine: _Optional[_Union[ProposeMachine, _Mapping]] = ..., list_erasable: _Optional[_Union[ListErasable, _Mapping]] = ..., get_erasure_plan: _Optional[_Union[GetErasurePlan, _Mapping]] = ..., erase_person: _Optional[_Union[ErasePerson, _Mapping]] = ..., list_join_links: _Optional[_Union[ListJoinLinks, _Mapping]] = ..., create_join_link: _Optional[_Union[CreateJoinLink, _Mapping]] = ..., revoke_join_link: _Optional[_Union[RevokeJoinLink, _Mapping]] = ..., add_document: _Optional[_Union[AddDocument, _Mapping]] = ..., set_document_date: _Optional[_Union[SetDocumentDate, _Mapping]] = ..., keep_addressing: _Optional[_Union[KeepAddressing, _Mapping]] = ..., search_submissions: _Optional[_Union[SearchSubmissions, _Mapping]] = ..., moderate_submission: _Optional[_Union[ModerateSubmission, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., get_training: _Optional[_Union[GetTraining, _Mapping]] = ..., request_training: _Optional[_Union[RequestTraining, _Mapping]] = ..., cancel_training: _Optional[_Union[CancelTraining, _Mapping]] = ..., close_vote: _Optional[_Union[CloseVote, _Mapping]] = ..., promote_session: _Optional[_Union[PromoteSession, _Mapping]] = ..., roll_back_model: _Optional[_Union[RollBackModel, _Mapping]] = ..., check_organizer: _Optional[_Union[CheckOrganizer, _Mapping]] = ..., plan_cleanup: _Optional[_Union[PlanCleanup, _Mapping]] = ..., clean_up: _Optional[_Union[CleanUp, _Mapping]] = ..., list_people: _Optional[_Union[ListPeople, _Mapping]] = ..., change_person: _Optional[_Union[ChangePerson, _Mapping]] = ..., list_machines: _Optional[_Union[ListMachines, _Mapping]] = ..., propose_machine: _Optional[_Union[ProposeMachine, _Mapping]] = ..., list_erasable: _Optional[_Union[ListErasable, _Mapping]] = ..., get_erasure_plan: _Optional[_Union[GetErasurePlan, _Mapping]] = ..., erase_person: _Optional[_Union[ErasePerson, _Mapping]] = ..., list_join_links: _Optional[_Union[ListJoinLinks, _Mapping]] = ..., create_join_link: _Optional[_Union[CreateJoinLink, _Mapping]] = ..., revoke_join_link: _Optional[_Union[RevokeJoinLink, _Mapping]] = ..., add_document: _Optional[_Union[AddDocument, _Mapping]] = ..., set_document_date: _Optional[_Union[SetDocumentDate, _Mapping]] = ..., keep_addressing: _Optional[_Union[KeepAddressing, _Mapping]] = ..., list_history: _Optional[_Union[ListHistory, _Mapping]] = ..., restore_document: _Optional[_Union[RestoreDocument, _Mapping]] = ..., retire_document: _Optional[_Union[RetireDocument, _Mapping]] = ..., search_submissions: _Optional[_Union[SearchSubmissions, _Mapping]] = ..., moderate_submission: _Optional[_Union[ModerateSubmission, _Mapping]] = ...) -> None: ...

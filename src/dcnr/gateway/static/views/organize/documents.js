@@ -1,15 +1,16 @@
-// The organizers' section for adding, replacing, dating and removing documents, unanswered questions, and moderation.
+// The organizers' section for documents and their history, unanswered questions, and moderation.
 
 import { Confirm } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
-import { send, useAction } from "../../live.js";
+import { send } from "../../live.js";
 import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
-import { Corrections, keptBy } from "../../submissions.js";
+import { Corrections } from "../../submissions.js";
 import { t } from "../../texts.js";
 import { html, useEffect, useRef, useState } from "../../vendor/htm-preact.js";
-import { Listed } from "../documents.js";
+import { describeVersion, Listed, Removal, useFetched } from "../documents.js";
 import { Moderation } from "../moderation.js";
-import { Upload, Uploaded, useUpload } from "../upload.js";
+import { nameOf, Upload, Uploaded, useUpload } from "../upload.js";
+import { History } from "./history.js";
 import { organize, useLoaded } from "./parts.js";
 
 const DOCUMENTS_AT_ONCE = 10;
@@ -17,13 +18,13 @@ const NAMED_CORRECTIONS = 3;
 
 function Dating({ document, onChanged, onClose }) {
   const [date, setDate] = useState(document.date);
-  async function save() {
-    await organize("documents/date", { id: document.id, date: date.trim() });
-    await onChanged();
-  }
+  const save = (write) =>
+    write("api/v1/organize/documents/date", { id: document.id, date: date.trim(), seen: document.seen }).finally(
+      onChanged,
+    );
   return html`
     <${Confirm}
-      title=${t("library.date_title", document)}
+      title=${t("library.date_title", { name: nameOf(document) })}
       action=${t("library.save")}
       onConfirm=${save}
       onClose=${onClose}
@@ -35,100 +36,138 @@ function Dating({ document, onChanged, onClose }) {
     <//>`;
 }
 
-function Removal({ document, onChanged, onClose }) {
-  async function remove() {
-    const reply = await send("api/v1/moderation", { submission: document.id, action: "delete" });
-    await onChanged(html`
-      <p role="status">${t("documents.removed", document)}${keptBy(reply)}</p><${Corrections} reply=${reply} />`);
+// Asks before it keeps one `document`, and moves the others of its name into its history.
+function Choice({ document, list, onRemoved, onChanged, onClose }) {
+  const [others] = useState(list.documents.filter(({ id, name }) => name === document.name && id !== document.id));
+  async function choose(write) {
+    let reply;
+    for (const { id } of others) {
+      reply = await write("api/v1/organize/documents/retire", { id, chosen: document.id }).finally(onChanged);
+    }
+    onRemoved(html`<p role="status">${t("history.chosen", document)}</p><${Corrections} reply=${reply} />`);
   }
   return html`
     <${Confirm}
-      title=${t("library.remove_title", document)}
-      action=${t("documents.remove")}
-      onConfirm=${remove}
+      title=${t("history.choose_title", { name: nameOf(document) })}
+      action=${t("history.choose")}
+      goes=${others.map(describeVersion)}
+      onConfirm=${choose}
       onClose=${onClose}
     >
-      <p>${t("library.remove_help")}</p>
+      <p>${t("history.choose_help")}</p>
     <//>`;
 }
 
-function Entry({ document, list, onChanged }) {
-  const [Asking, setAsking] = useState(null);
+// `ask` opens a dialog about the document, and `onFile` gets a file that is to replace it.
+function Entry({ document, busy, ask, onFile, onChanged }) {
   const field = useRef();
-  const onUploaded = (reply) => onChanged(html`<${Uploaded} reply=${reply} />`);
-  const [upload, { busy, error }, dialog] = useUpload({ list, organizing: true, onUploaded });
   function replace({ target }) {
-    if (target.files.length) upload(target.files[0], document);
+    if (target.files.length) onFile(target.files[0], document);
     target.value = "";
   }
+  const button = (Dialog, text) => html`<button class="quiet" onClick=${() => ask(Dialog, document)}>${text}</button>`;
   return html`
-    <li class="entry document" aria-label=${document.name}>
-      <${Listed} one=${document} onChanged=${() => onChanged()} />
+    <li class="entry document" aria-label=${nameOf(document)}>
+      <${Listed} one=${document} onChanged=${onChanged} />
       <div class="row">
         <input ref=${field} type="file" hidden onChange=${replace} />
         <button class="quiet" disabled=${busy} onClick=${() => field.current.click()}>
           ${busy ? t("upload.busy") : t("versions.replace")}
         </button>
-        <button class="quiet" onClick=${() => setAsking(() => Dating)}>${t("library.date")}</button>
-        <button class="quiet" onClick=${() => setAsking(() => Removal)}>${t("documents.remove")}</button>
+        ${button(Dating, t("library.date"))}${button(Removal, t("documents.remove"))}
+        ${document.distinct_name && button(Choice, t("history.choose"))}
       </div>
-      <${Failure} error=${error} />${dialog}
-      ${Asking && html`<${Asking} document=${document} onChanged=${onChanged} onClose=${() => setAsking(null)} />`}
     </li>`;
+}
+
+// Points out the names that several documents have. A tap on one lists these documents.
+function Namesakes({ documents, onName }) {
+  const names = new Set(documents.filter((document) => document.distinct_name).map(({ name }) => name));
+  const [shown, more] = useSome([...names], DOCUMENTS_AT_ONCE);
+  if (!names.size) return null;
+  return html`
+    <div class="audience namesakes" role="note">
+      <span>${t("history.namesakes")}</span>
+      <div class="row">
+        ${shown.map((name) => html`<button class="quiet" dir="auto" onClick=${() => onName(name)}>${name}</button>`)}
+      </div>
+      ${more}
+    </div>`;
 }
 
 function Library({ list, reload }) {
   const [wanted, setWanted] = useState("");
+  const [asking, setAsking] = useState(null);
   const [outcome, setOutcome] = useState(null);
+  const onUploaded = (reply) => setOutcome(html`<${Uploaded} key=${reply.id} reply=${reply} onRestored=${reload} />`);
+  const [upload, { busy, error }, dialog] = useUpload({ list, organizing: true, onUploaded, onChanged: reload });
   const report = useRef();
-  useEffect(() => void (outcome && report.current.scrollIntoView({ block: "center" })), [outcome]);
+  useEffect(() => void ((outcome || error) && report.current.scrollIntoView({ block: "center" })), [outcome, error]);
   const found = list.documents.filter(({ name }) => name.toLowerCase().includes(wanted.trim().toLowerCase()));
   const [shown, more] = useSome(found.reverse(), DOCUMENTS_AT_ONCE);
-  async function changed(said) {
-    setOutcome(said);
-    await reload();
-  }
+  const ask = (Dialog, document) => setAsking({ Dialog, document });
   return html`
     <${Card} title=${t("documents.all")}>
+      <${Namesakes} documents=${list.documents} onName=${setWanted} />
       ${
         (wanted || list.documents.length > DOCUMENTS_AT_ONCE) &&
         html`<${Search} label=${t("library.find")} value=${wanted} onInput=${setWanted} />`
       }
-      <div ref=${report} class="example" hidden=${!outcome}>${outcome}</div>
+      <div ref=${report} class="example" hidden=${!outcome && !error}><${Failure} error=${error} />${outcome}</div>
       ${!found.length && html`<${Empty}>${wanted ? t("moderation.none") : t("documents.none")}<//>`}
       <ul>
         ${shown.map(
-          (document) => html`<${Entry} key=${document.id} document=${document} list=${list} onChanged=${changed} />`,
+          (document) => html`
+            <${Entry} key=${document.id} ...${{ document, busy, ask }} onFile=${upload} onChanged=${reload} />`,
         )}
       </ul>
-      ${more}
+      ${more}${dialog}
+      ${
+        asking &&
+        html`
+          <${asking.Dialog}
+            document=${asking.document}
+            list=${list}
+            onRemoved=${setOutcome}
+            onChanged=${reload}
+            onClose=${() => setAsking(null)}
+          />`
+      }
     <//>`;
 }
 
 function Waiting({ summary }) {
   if (!summary?.documents && !summary?.corrections_total) return null;
-  const hasReviews = summary.documents > 0 || summary.corrections.some(({ status }) => status === "pending");
+  const isInReview = summary.documents > 0 || summary.corrections.some(({ status }) => status === "pending");
   return html`
     <${Card} title=${t("organize.attention")}>
       ${summary.documents > 0 && html`<p>${t("library.waiting", { count: summary.documents })}</p>`}
       <${Corrections} reply=${summary} />
-      ${hasReviews && html`<a class="start" href="#/review">${t("library.to_review")}</a>`}
+      ${
+        summary.reviewable
+          ? html`<a class="start" href="#/review">${t("library.to_review")}</a>`
+          : isInReview && html`<p class="muted">${t("library.others_review")}</p>`
+      }
     <//>`;
+}
+
+async function fetchDocuments() {
+  const [list, { versions }] = await Promise.all([send("api/v1/documents"), send("api/v1/documents/history")]);
+  return { ...list, versions };
 }
 
 function View({ me }) {
   const [summary, reloadSummary] = useLoaded(() => organize("documents"));
-  // The list can be long, so it is not polled.
-  const [data, setData] = useState(null);
-  const [load, { error }] = useAction(async () => setData(await send("api/v1/documents")));
-  useEffect(() => void load(), []);
+  const [data, error, load] = useFetched(fetchDocuments);
   const reload = () => Promise.all([load(), reloadSummary()]);
   return html`
     <${Waiting} summary=${summary.data} />
-    <${Asked} answer=${{ data, error }}>
+    <${Failure} error=${data && error} />
+    <${Asked} answer=${data ? { data } : { error }}>
       ${(list) => html`
         <${Library} list=${list} reload=${reload} />
-        <${Upload} me=${me} list=${list} organizing onUploaded=${reload} />`}
+        <${Upload} me=${me} list=${list} organizing onChanged=${reload} />
+        <${History} versions=${list.versions} reload=${reload} />`}
     <//>
     <${Moderation} me=${me} changes=${data} onChange=${load} />`;
 }
