@@ -13,14 +13,15 @@ TOKENS = ("We meet on **Tuesdays** [", "1", "], and never on Fridays [", "7", "]
 """The sentence. Each citation spans three tokens, so it arrives in pieces."""
 
 
-def write(folder: Path, positions: int, tokens=TOKENS, template=small_qwen3.TEMPLATE) -> Path:
-    """Creates the folder, and returns it. The layers add nothing, so each token alone determines the next: it is a bigram model."""
+def write(folder: Path, positions: int, tokens=TOKENS, template=small_qwen3.TEMPLATE, is_endless=False) -> Path:
+    """Creates the folder, and returns it. The layers add nothing, so each token alone determines the next: it is a bigram model.
+    ``is_endless``: it repeats its last token."""
     small_qwen3.write(folder, template)
     words = Tokenizer.from_file(str(folder / "tokenizer.json"))
     words.add_tokens([token for token in tokens if len(token) > 1])
     words.save(str(folder / "tokenizer.json"))
     # A generation prompt ends with a newline.
-    chain = [words.encode(text).ids[0] for text in ("\n", *tokens, small_qwen3.END)]
+    chain = [words.encode(text).ids[0] for text in ("\n", *tokens, tokens[-1] if is_endless else small_qwen3.END)]
     embedding = np.zeros((words.get_vocab_size(), small_qwen3.DIM), np.float32)
     head = embedding.copy()
     embedding[chain[:-1], range(len(chain) - 1)] = 1

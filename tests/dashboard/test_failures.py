@@ -24,11 +24,18 @@ RETRY = """async () => {
         if (isDone()) then(observer.disconnect());
     }).observe(document.body, { childList: true, subtree: true }));
     const button = () => document.querySelector(".assistant .actions button:last-child");
+    const awaited = () => document.querySelector(".thread > [role=status] .failure");
     const old = button();
+    const hasEnded = () => button() && button() !== old;
     old.click();
-    await until(() => button() && button() !== old);
-    const [plain, technical] = document.querySelectorAll(".assistant .failure p");
-    return [document.body.innerText, plain?.innerText, technical?.textContent];
+    await until(() => hasEnded() || awaited());
+    const [plain, technical] = (awaited() ?? document).querySelectorAll(awaited() ? "p" : ".assistant .failure p");
+    const shown = [document.body.innerText, plain?.innerText, technical?.textContent];
+    if (awaited()) {
+        document.querySelector(".composer button.quiet").click();
+        await until(hasEnded);
+    }
+    return shown;
 }"""
 
 
@@ -46,11 +53,12 @@ class Failing(Model):
 async def ask(page):
     await page.locator(".composer textarea").fill("Hi")
     await page.keyboard.press("Enter")
-    await page.locator(".assistant .actions").wait_for()
+    await page.locator(".assistant .actions").first.wait_for()
 
 
 async def retried(page):
-    """Asks again. Returns the reason whose explanation the page shows in its language, and the technical message."""
+    """Asks again, and stops an answer that waits. Returns the reason whose explanation the page shows in its language, and the
+    technical message."""
     visible, plain, technical = await asyncio.wait_for(page.evaluate(RETRY), 120)
     assert not JARGON.search(visible), visible
     language = await page.evaluate("document.documentElement.lang")
@@ -84,8 +92,8 @@ async def errors_of_the_gateway(page, model):
 
 async def errors_on_the_way(page):
     async def reason_for(**reply):
-        await page.route("**/completions", lambda route: route.fulfill(**reply) if reply else route.abort(), times=1)
-        return (await retried(page))[0]
+        async with await page.route("**/completions", lambda route: route.fulfill(**reply)):
+            return (await retried(page))[0]
 
     sources = "".join(path.read_text("utf-8") for path in STATIC.parent.glob("*.py"))
     statuses = {int(status) for status in re.findall(r"(?:, |status_code=)(4\d\d|50\d)[,)]", sources)}
@@ -94,7 +102,6 @@ async def errors_on_the_way(page):
         assert (await reason_for(status=status, body=PROXY_PAGE) == "unknown") == (status == 500), status
     assert await reason_for(body=PROXY_PAGE) == "broken_stream"
     assert await reason_for(body="data: {\n\n") == "unknown"
-    assert await reason_for() == "offline"
 
 
 @pytest.mark.parametrize("language", LANGUAGES)
@@ -108,8 +115,11 @@ async def test_every_failure_is_explained_and_its_message_is_one_tap_away(langua
         await ask(page)
         await errors_on_the_way(page)
         await errors_of_the_gateway(page, model)
+        model.fails = errors.Unavailable(TECHNICAL, reason_code="model_changed")
+        await ask(page)
+        await page.locator(".assistant .actions").nth(1).wait_for()
         await page.reload()
-        await shows(page, CATALOG["failure.no_machine"][language])
+        await shows(page, CATALOG["failure.model_changed"][language])
         await page.get_by_text(CATALOG["common.details"][language]).click()
         await shows(page, TECHNICAL)
 

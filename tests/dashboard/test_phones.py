@@ -195,25 +195,10 @@ async def test_an_answer_that_the_locked_screen_has_ended_is_asked_again():
         await page.goto(home)
         await is_answered_after_one_more_request()
 
-        await begin("When another tab goes on?")
-        await page.evaluate(HIDE, True)
-        model.go_on = None
-        async with page.context.expect_page() as opened:
-            await page.evaluate("open(location.href, '', 'noopener')")
-        other = await opened.value
-        await other.locator(".message:last-child .actions").wait_for()
-        await ask(other, "And then?")
-        await other.locator(".user:has-text('And then?') + .message .actions").wait_for()
-        await other.close()
-        await page.evaluate(HIDE, False)
-        await page.clock.run_for(13_000)
-        await page.get_by_role("button", name="Send").wait_for()
-        assert (len(model.asked), "And then?" in await page.inner_text("[role=log]")) == (2, True)
-
         await begin("While it is watched?")
+        model.go_on = None
         await page.evaluate("breakStream()")
-        await shows(page, "The connection broke")
-        assert model.asked == []
+        await is_answered_after_one_more_request()
 
         await begin("Without an error?")
         await page.evaluate(HIDE, True)

@@ -41,10 +41,6 @@ async def test_the_place_counts_down_through_the_fair_queue_the_loading_and_the_
         async with session.post("/v1/chat/completions", json=CHAT | {"stream": True}, headers=headers) as response:
             return await response.text()
 
-    async def then_shows(text):
-        while not await page.get_by_text(text).count():
-            await page.clock.run_for(500)
-
     async with (
         served(replica, KEYED, Watched(), Voting(keys=[ANA, BEN, cem]), max_num_seqs=1) as url,
         aiohttp.ClientSession(url) as session,
@@ -54,24 +50,23 @@ async def test_the_place_counts_down_through_the_fair_queue_the_loading_and_the_
         for key in ("operator", BEN, cem):  # The two people take both slots.
             programs.append(asyncio.create_task(program(key)))
             others.append(await replica.arrived.get())
-        await page.clock.install()
         await page.goto(f"{url}/#key={ANA}")
         await page.get_by_label("Your message").fill("When?")
         await page.keyboard.press("Enter")
-        await then_shows("You are number 4 in the queue.")
+        await shows(page, "You are number 4 in the queue.")
         await shows(page, "The model is loading: 40 %")
         assert (replica.patient_requests, replica.arrived.qsize()) == (0, 0)
 
         replica.serving = ServingState()
         others[0](Piece(tokens=(65,)))
-        await then_shows("number 3 in")
+        await shows(page, "number 3 in")
         others[1](DONE)
         own = await replica.arrived.get()
         assert replica.patient_requests == 1
-        await then_shows("number 2 in")
+        await shows(page, "number 2 in")
         own(Piece(queue_place=1))  # Its prompt is shorter than the one before it.
         others[2](Piece(queue_place=2))
-        await then_shows("You are next.")
+        await shows(page, "You are next.")
         own(Piece(queue_place=DECODING))
         for send in (own, others[0], others[2]):
             send(DONE)
@@ -84,7 +79,7 @@ async def test_the_place_counts_down_through_the_fair_queue_the_loading_and_the_
         sides = [await replica.arrived.get() for _ in "ab"]
         for send, place in zip(sides, (7, 6), strict=True):
             send(Piece(queue_place=place))
-        await then_shows("number 7 in")
+        await shows(page, "number 7 in")
         for send in sides:
             send(DONE)
         await shows(page, "Answer B")

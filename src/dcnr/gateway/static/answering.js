@@ -1,139 +1,165 @@
-// Gets the model's answer in a conversation: searches the documents, streams the completion, and saves the result.
+// The running answer of a conversation, which outlasts its view and its tab. It is a storage item beside the
+// conversation, which only changes when the answer ends. One tab has a lease on the item, and streams into it. The others
+// show it, and one of them asks anew if the lease expires.
+//
+// The item, a run, has the `question`, its index `at`, further `fields` of the request, the `answer` so far, the time
+// `movedMs` at which that has last grown, and the error that it `waitsAfter`. If it succeeds, it `replaces` those texts
+// of the messages from `at` on, and deletes their `drafts`.
 
-import { failure, reasonOf } from "./failures.js";
-import { ask, events, streamed } from "./live.js";
-import { resumed } from "./resuming.js";
-import { referencesOf } from "./sources.js";
-import { t } from "./texts.js";
-import { useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+import { complete, EMPTY } from "./completion.js";
+import { announce, conversationOf, runItem, update, useChanges } from "./conversations.js";
+import { draftItem, storage } from "./drafts.js";
+import { reasonOf } from "./failures.js";
+import { key } from "./live.js";
+import { useEffect, useState } from "./vendor/htm-preact.js";
 
-const EMPTY = { role: "assistant", content: "" };
-const INTERRUPTED = t("answer.interrupted");
-const NO_ROOM = t("answer.no_room");
+const RENEWAL_MS = 1000;
+const LEASE_MS = 5000;
 
-// The messages that the model gets: the system prompt, and no question whose answer has failed, because templates want
-// roles to alternate.
-export const promptOf = (chat, messages) => [
-  ...(chat.system.trim() ? [{ role: "system", content: chat.system }] : []),
-  ...messages.filter((one, at) => one.content && messages[at + 1]?.content !== ""),
-];
+// The runs of this tab, by their items.
+const leases = new Map();
+// The error that has ended a run whose conversation has kept its earlier messages, by the run's item.
+const failures = new Map();
 
-// Returns `answer` with what one `chunk` of the stream adds.
-function extended(answer, chunk) {
-  const { choices, sources, answer_type: type, setting, correction, citations, quotation } = chunk;
-  const { content = "", reasoning = "" } = choices[0].delta;
-  const next = { ...answer, content: answer.content + content };
-  if (reasoning) next.reasoning = (answer.reasoning ?? "") + reasoning;
-  if (type) next.type = type;
-  if (setting) next.setting = setting;
-  if (correction) next.correction = { question: correction.question, date: correction.date };
-  if (citations) next.citations = citations;
-  if (quotation) next.quotation = quotation;
-  if (sources?.length === 0 && answer.passages?.length && [undefined, "guess"].includes(type))
-    return { ...next, passages: undefined, excerpts: undefined, note: NO_ROOM };
-  // Where there are no documents, the answer gets no list of passages, not even an empty one.
-  if (sources && (sources.length || answer.passages)) return { ...next, ...referencesOf(sources) };
-  return next;
+export const hasText = (answer) => Boolean(answer.content || answer.reasoning);
+const textsFrom = (chat, at) => chat.messages.slice(at).map(({ content }) => content);
+const turnOf = ({ question, answer }) => [{ role: "user", content: question }, answer];
+const runOf = (item) => leases.get(item)?.run ?? storage.get(item);
+const isExpired = ({ renewedMs }) => Math.abs(Date.now() - renewedMs) > LEASE_MS;
+
+// Ends a run with its last `answer`. One that was stopped or has failed replaces nothing that the person had.
+function conclude(me, id, run, answer) {
+  const { at, question, replaces, drafts } = run;
+  const [item, edit] = [runItem(me, id), draftItem(me, `${id}/${at}/text`)];
+  const turn = turnOf({ question, answer });
+  leases.get(item)?.end();
+  if ((answer.reason || answer.ended === "stopped") && replaces.slice(1).some(Boolean)) {
+    if (question !== replaces[0]) storage.set(edit, question);
+    if (answer.reason) failures.set(item, { reason: answer.reason, message: answer.error });
+  } else
+    update(me, id, (chat) => {
+      // What another tab has written meanwhile stays.
+      if (JSON.stringify(textsFrom(chat, at)) !== JSON.stringify(replaces))
+        return { messages: [...chat.messages, ...turn] };
+      for (const draft of drafts) storage.set(draft);
+      return { messages: [...chat.messages.slice(0, at), ...turn] };
+    });
+  storage.set(item);
+  announce();
 }
 
-// Streams the answer to `messages` into `show`, and returns it. `fields`: further ones of the request.
-async function complete(chat, messages, fields, signal, show) {
-  let answer = EMPTY;
-  const prompt = promptOf(chat, messages);
-  const earlier = prompt.map(({ role, content }) => ({ role, content }));
-  const body = {
-    model: chat.model,
-    messages: earlier,
-    temperature: chat.temperature,
-    chat_template_kwargs: { enable_thinking: Boolean(chat.think) },
-    truncation: "auto",
-    stream: true,
-    [chat.documents === false ? "community_prompt" : "search_documents"]: true,
-    ...fields,
-  };
-  try {
-    if (body.search_documents) {
-      // The best excerpt shows before the model answers. If this search fails, the response says why.
-      const search = { messages: earlier, excerpts: true };
-      const found = await resumed(signal, (attempt) => ask("api/v1/search", { body: search, signal: attempt }))
-        .then((reply) => reply.json())
-        .catch(() => ({}));
-      if (found.documents) {
-        answer = { ...answer, ...referencesOf(found.sources) };
-        if (found.indexing) answer.note = t("answer.indexing");
-        show(answer);
-      }
-    }
-    const turns = prompt.filter((one) => one.role !== "system");
-    const unanswered = answer;
-    return await streamed("v1/chat/completions", { body, signal }, async (response) => {
-      let finish;
-      answer = unanswered;
-      for await (const chunk of events(response)) {
-        if (chunk.error) throw chunk.error;
-        answer = extended(answer, chunk);
-        if (chunk.omitted_messages) answer.first = messages.indexOf(turns[chunk.omitted_messages]);
-        finish = chunk.choices[0].finish_reason;
-        show(answer);
-      }
-      if (!finish) throw failure("broken_stream");
-      return finish === "length" ? { ...answer, note: t("answer.cut") } : answer;
-    });
-  } catch (error) {
-    if (signal.aborted) return { ...answer, note: t("answer.stopped") };
-    return { ...answer, error: error.message, reason: reasonOf(error) };
+// This tab's lease on the run of the conversation `id`.
+class Lease {
+  constructor(me, id, run) {
+    Object.assign(this, { me, id, item: runItem(me, id), key: key.get(), request: new AbortController() });
+    this.run = { ...run, holder: Math.random(), movedMs: Date.now(), waitsAfter: null };
+    this.timer = setInterval(() => this.renew(), RENEWAL_MS);
+    leases.set(this.item, this);
+    this.store(Date.now());
+  }
+
+  store(renewedMs) {
+    storage.set(this.item, { ...this.run, renewedMs });
+  }
+
+  // Another tab may have stopped the run, taken it over, or deleted its conversation.
+  isHeld() {
+    return storage.get(this.item)?.holder === this.run.holder && key.get() === this.key;
+  }
+
+  renew() {
+    if (!this.isHeld()) this.end();
+    // A hidden page repeats no request, so it leaves the run to a visible one.
+    else if (!(document.hidden && this.run.waitsAfter)) this.store(Date.now());
+  }
+
+  end() {
+    clearInterval(this.timer);
+    this.request.abort();
+    if (leases.get(this.item) === this) leases.delete(this.item);
+    announce();
+  }
+
+  change(changes) {
+    this.run = { ...this.run, ...changes };
+    announce();
+  }
+
+  // The text of a broken attempt stays until the next one has some.
+  onAnswer(answer) {
+    if (hasText(answer)) this.change({ answer, movedMs: Date.now(), waitsAfter: null });
+    else if (!hasText(this.run.answer)) this.change({ answer });
+  }
+
+  async stream() {
+    const { at, question, fields } = this.run;
+    const chat = conversationOf(this.me, this.id);
+    const messages = [...chat.messages.slice(0, at), { role: "user", content: question }];
+    const answer = await complete(chat, messages, fields, {
+      signal: this.request.signal,
+      onAnswer: (partial) => this.onAnswer(partial),
+      onBreak: (error) => this.change({ waitsAfter: { reason: reasonOf(error), message: error.message } }),
+    }).catch((error) => ({ ...this.run.answer, error: error.message, reason: reasonOf(error) }));
+    if (this.isHeld() && !this.request.signal.aborted) conclude(this.me, this.id, this.run, answer);
+    else this.end();
   }
 }
 
-// While an answer is written, its conversation has a placeholder with the same `asking`. Another tab may replace that.
-const awaits = (chat, asking) => chat.messages.some((message) => message.asking === asking);
-const withAnswer = (chat, asking, answer) => ({
-  ...chat,
-  messages: chat.messages.map((message) => (message.asking === asking ? answer : message)),
+// After a reload, the page need not wait for its own leases to expire.
+addEventListener("pagehide", () => {
+  for (const lease of [...leases.values()]) {
+    if (lease.isHeld()) lease.store(0);
+    lease.end();
+  }
 });
 
-// Returns `answer`, which replaces the messages of the open `chat` and has the model answer them; `stop`, which ends
-// that; and `writing`, the answer that is arriving, with the id of its conversation.
-export function useAnswering({ chat, chats, save }, isOnline) {
-  const [writing, setWriting] = useState(null);
-  const request = useRef();
-  const askedFields = useRef();
-  const newest = useRef();
-  newest.current = chats;
-  const stop = () => request.current?.abort();
-  useEffect(() => stop, []);
-  const isUnwanted = writing && !chats.some((stored) => awaits(stored, writing.asking));
-  useEffect(() => void (isUnwanted && stop()), [isUnwanted]);
-  // A phone may discard a hidden page without a further event. The stored answer then has the fields to `resume` with.
-  useLayoutEffect(() => {
-    const awaiting = writing && chats.find((stored) => awaits(stored, writing.asking));
-    if (!awaiting) return;
-    const listening = new AbortController();
-    function keep() {
-      const interrupted = { ...writing, note: INTERRUPTED, resume: { ...askedFields.current } };
-      save(withAnswer(awaiting, writing.asking, interrupted));
-    }
-    document.addEventListener("visibilitychange", () => document.hidden && keep(), { signal: listening.signal });
-    addEventListener("pagehide", keep, { signal: listening.signal });
-    return () => listening.abort();
-  });
-  useEffect(() => {
-    const { resume } = chat.messages.at(-1) ?? {};
-    if (resume && !writing && isOnline) answer(chat.messages.slice(0, -1), resume);
-  }, [chat.id, isOnline]);
+// Has the model answer `question` in place of the messages of `chat` from the index `at` on, as the person has seen
+// them. Without `at`, it follows the last one. Returns false if the conversation has a running answer, or is gone.
+export function startAnswer(me, chat, { question, at, fields, drafts = [] }) {
+  const [item, stored] = [runItem(me, chat.id), conversationOf(me, chat.id)];
+  if (!stored || runOf(item)) return false;
+  const isAppended = at === undefined;
+  const run = { question, fields, drafts, answer: EMPTY, at: at ?? stored.messages.length };
+  run.replaces = isAppended ? [question, ""] : textsFrom(chat, at);
+  failures.delete(item);
+  // The run comes first, so that no tab sees the empty answer without it.
+  const lease = new Lease(me, chat.id, run);
+  if (isAppended) update(me, chat.id, ({ messages }) => ({ messages: [...messages, ...turnOf(run)] }));
+  lease.stream();
+  announce();
+  return true;
+}
 
-  async function answer(messages, fields) {
-    const asking = Math.random();
-    save({ ...chat, messages: [...messages, { ...EMPTY, note: INTERRUPTED, asking }] });
-    const controller = new AbortController();
-    request.current = controller;
-    askedFields.current = fields;
-    const show = (partial) => setWriting({ ...partial, id: chat.id, asking });
-    show(EMPTY);
-    const whole = await complete(chat, messages, fields, controller.signal, show);
-    const kept = newest.current.find((stored) => awaits(stored, asking));
-    if (kept) save(withAnswer(kept, asking, whole));
-    setWriting(null);
+// The messages of a conversation with its `run` in them. An answer that is asked again stays until the new one has text.
+function shownMessages({ messages }, run) {
+  const earlier = messages[run.at + 1];
+  const staysOnScreen = earlier?.content && run.question === run.replaces[0] && !hasText(run.answer);
+  const answer = staysOnScreen ? { ...earlier, superseded: true } : run.answer;
+  return [...messages.slice(0, run.at), ...turnOf({ ...run, answer: { ...answer, writing: true } })];
+}
+
+// Returns the `run` of the open conversation, if it has one, a function to `stop` that, and the `messages` to show.
+// `failed` is the error of a run that has left the conversation as it was.
+export function useAnswer(me, chat) {
+  const [, redraw] = useState();
+  const item = runItem(me, chat.id);
+  const run = runOf(item);
+  useChanges(() => redraw({}));
+  useEffect(() => {
+    if (!run) return;
+    function takeOver() {
+      const stored = storage.get(item);
+      const isAbandoned = stored && !leases.has(item) && isExpired(stored);
+      if (isAbandoned && !document.hidden && conversationOf(me, chat.id)) new Lease(me, chat.id, stored).stream();
+      redraw({}); // The page shows how long the answer has not moved.
+    }
+    const timer = setInterval(takeOver, RENEWAL_MS);
+    takeOver();
+    return () => clearInterval(timer);
+  }, [item, Boolean(run)]);
+  function stop() {
+    const newest = storage.get(item) && runOf(item);
+    if (newest) conclude(me, chat.id, newest, { ...newest.answer, ended: "stopped" });
   }
-  return { answer, stop, writing };
+  return { run, stop, messages: run ? shownMessages(chat, run) : chat.messages, failed: !run && failures.get(item) };
 }

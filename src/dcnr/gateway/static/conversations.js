@@ -19,10 +19,13 @@ const OF_A_MESSAGE = {
   role: "string",
   content: "string",
   reasoning: "string",
-  note: "string",
+  note: "string", // What version 0.6.0 showed below an answer.
+  ended: "string", // Why an answer is not whole: "stopped" or "length".
+  caveat: "string", // What its search lacked: "indexing" or "no_room".
   error: "string",
   reason: "string",
   rating: "string",
+  submission: "string", // The id under which its rating was submitted.
   check: "object", // The verdict that followed an answer in version 0.6.0.
   first: "number",
   passages: "object",
@@ -41,7 +44,11 @@ const stored = (prefix) =>
     .filter((chat) => Array.isArray(chat?.messages));
 
 const CHATS = "dcnr-chat/";
-export const conversationsOf = (me) => stored(`${CHATS}${me.person ?? "gateway"}/`);
+const prefixOf = (me) => `${CHATS}${me.person ?? "gateway"}/`;
+export const conversationsOf = (me) => stored(prefixOf(me));
+export const conversationOf = (me, id) => storage.get(prefixOf(me) + id);
+// The storage item of a conversation's running answer.
+export const runItem = (me, id) => `dcnr-answer/${me.person ?? "gateway"}/${id}`;
 // The number of conversations that others have left in this browser.
 export const othersConversations = (me) => stored(CHATS).length - conversationsOf(me).length;
 
@@ -55,26 +62,54 @@ const newChat = (like) => ({
   messages: [],
 });
 
-// Returns a person's conversations, the newest first, a function that saves one, and one that deletes one.
-function useStored(person) {
-  const prefix = `${CHATS}${person}/`;
-  const [chats, setChats] = useState(() => stored(prefix));
-  useOtherTabs(() => setChats(stored(prefix)));
-  function put(id, chat) {
-    storage.set(prefix + id, chat);
-    setChats((old) => old.filter((one) => one.id !== id).concat(chat ?? []));
-  }
-  return [
-    [...chats].sort((a, b) => b.at - a.at),
-    (chat, at = Date.now()) => put(chat.id, { ...chat, at }),
-    (id) => put(id),
-  ];
+const changes = new EventTarget();
+// Tells this tab's views of a change of a running answer, or of the conversation in a storage `item`. The browser only
+// tells the other tabs.
+export const announce = (item) => changes.dispatchEvent(Object.assign(new Event("change"), { key: item }));
+
+// Calls `onChange` after `announce`, and after another tab's change of the storage. Its event has the item as `key`.
+export function useChanges(onChange) {
+  useOtherTabs(onChange);
+  useLayoutEffect(() => {
+    changes.addEventListener("change", onChange);
+    return () => changes.removeEventListener("change", onChange);
+  });
+}
+
+// Without a `chat`, it deletes the conversation.
+function put(me, id, chat) {
+  storage.set(prefixOf(me) + id, chat);
+  announce(prefixOf(me) + id);
+}
+
+// Gives a conversation the fields that `change` returns for it as it is stored now: another tab may have changed what
+// this one shows. A deleted conversation stays deleted.
+export function update(me, id, change) {
+  const chat = conversationOf(me, id);
+  if (chat) put(me, id, { ...chat, at: Date.now(), ...change(chat) });
+}
+
+// Gives the message with the index `at` the result of `change`, unless it is no longer the one that was `seen`.
+export function updateMessage(me, id, at, seen, change) {
+  const isSeen = (message, place) => place === at && message.content === seen.content;
+  update(me, id, ({ messages }) => ({
+    messages: messages.map((message, place) => (isSeen(message, place) ? change(message) : message)),
+  }));
+}
+
+// Returns a person's conversations, the newest first.
+function useStored(me) {
+  const read = () => conversationsOf(me).sort((a, b) => b.at - a.at);
+  const [chats, setChats] = useState(read);
+  // The key is null if the storage was cleared.
+  useChanges(({ key }) => (key === null || key?.startsWith(CHATS)) && setChats(read()));
+  return chats;
 }
 
 // Returns a person's `chats`, the open `chat`, and the functions that change them. A new conversation (`isNew`) is only
 // a draft of its settings, until `begin` is called for its first message.
 export function useConversations(me) {
-  const [chats, save, remove] = useStored(me.person ?? "gateway");
+  const chats = useStored(me);
   const [fresh, setFresh] = useState(() => newChat(chats[0]));
   const [blank, setBlank] = useDraft(me, "new/settings", fresh);
   const openItem = `dcnr-open/${me.person}`;
@@ -83,13 +118,16 @@ export function useConversations(me) {
   const isNew = chat === blank;
   useLayoutEffect(() => void orNull(() => sessionStorage.setItem(openItem, chat.id)), [chat.id]);
 
-  const change = (changes) => (isNew ? setBlank : save)({ ...chat, ...changes });
+  const add = (added) => put(me, added.id, { at: Date.now(), ...added });
+  const change = (fields) => (isNew ? setBlank({ ...chat, ...fields }) : update(me, chat.id, () => fields));
+  const rename = (chosen, title) => update(me, chosen, ({ at }) => ({ title, at }));
   // Opens the conversation with the id `chosen`, or without one a new conversation.
   function open(chosen) {
     if (chosen === undefined) setFresh(newChat(chat));
     setId(chosen);
   }
   function begin() {
+    if (!conversationOf(me, chat.id)) add(chat);
     setId(chat.id);
     setBlank();
     setFresh(newChat(chat));
@@ -97,22 +135,20 @@ export function useConversations(me) {
   function erase(chosen) {
     const drafts = draftsOf(me, `${chosen}/`);
     if (!confirm(drafts.some(storage.get) ? t("chats.confirm_delete_unsent") : t("chats.confirm_delete"))) return;
-    for (const item of drafts) storage.set(item);
-    remove(chosen);
+    for (const item of [...drafts, runItem(me, chosen)]) storage.set(item);
+    put(me, chosen);
   }
-  return { chats, chat, isNew, save, change, open, begin, erase };
+  return { chats, chat, isNew, add, rename, change, open, begin, erase };
 }
 
-// Deletes the drafts of a conversation from the message `at` on, before it is asked again. If typed text would be lost,
-// that needs consent. Returns whether the person has given it.
-export function discardFrom(me, chat, at) {
+// Returns the items of the drafts that go if a conversation is asked again from the message `at` on. If typed text would
+// be lost, that needs consent: without it, it returns null.
+export function draftsToDiscard(me, chat, at) {
   const drafts = chat.messages.flatMap((_, place) => (place >= at ? draftsOf(me, `${chat.id}/${place}/`) : []));
   const ownAnswer =
     chat.messages.at(-1).rating === "better" || draftsOf(me, `${chat.id}/${chat.messages.length - 1}/`).length > 0;
   const loss = at + 2 < chat.messages.length ? t("chat.lose_messages") : ownAnswer && t("chat.lose_answer");
-  if (loss && !confirm(loss)) return false;
-  for (const item of drafts) storage.set(item);
-  return true;
+  return loss && !confirm(loss) ? null : drafts;
 }
 
 function fieldsOf(given, types, where) {

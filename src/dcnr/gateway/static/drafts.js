@@ -73,7 +73,7 @@ export const useOtherTabs = (onChange) =>
     return () => removeEventListener("storage", onChange);
   });
 
-const draftItem = (me, name) => `dcnr-draft/${me.person ?? "gateway"}/${name}`;
+export const draftItem = (me, name) => `dcnr-draft/${me.person ?? "gateway"}/${name}`;
 // The storage items of a person's drafts whose names begin with `prefix`.
 export const draftsOf = (me, prefix) => storage.names(draftItem(me, prefix));
 

@@ -161,10 +161,13 @@ async function readAtAnyGateway(path, options, read) {
   }
 }
 
-// Like `readAtAnyGateway`, but it also asks anew if the response has broken off while the phone was locked.
+// Like `readAtAnyGateway`, but it also asks anew if the connection breaks or falls silent. `options` may have those of
+// `resumed`.
 export const streamed = (path, options, read) =>
-  resumed(options.signal, (signal, onData) =>
-    readAtAnyGateway(path, { ...options, signal }, (response) => read(Object.assign(response, { onData }))),
+  resumed(
+    (signal, onData) =>
+      readAtAnyGateway(path, { ...options, signal }, (response) => read(Object.assign(response, { onData }))),
+    options,
   );
 
 // Returns a function that runs `work` unless that is running already, and its state: `busy` and `error`. It is for work

@@ -39,6 +39,8 @@ export default {
   },
   "answer.thinking": { en: "Thinking…", de: "Denkt nach…" },
   "answer.waiting": { en: "Waiting for the answer…", de: "Warten auf die Antwort…" },
+  "answer.waiting_again": { en: "Waiting for a new answer…", de: "Warten auf eine neue Antwort…" },
+  "answer.kept": { en: "The conversation stays as it was.", de: "Der Chat bleibt, wie er war." },
   "answer.reasoning": { en: "Reasoning", de: "Gedankengang" },
   "answer.copy_code": { en: "Copy the code", de: "Code kopieren" },
 
@@ -58,6 +60,15 @@ export default {
   "serving.keep_open": {
     en: "Keep this page open, and the answer will come by itself.",
     de: "Lass diese Seite offen, dann kommt die Antwort von selbst.",
+  },
+  "serving.no_connection": { en: "The server does not reply right now.", de: "Der Server antwortet gerade nicht." },
+  "serving.asking_again": {
+    en: "The connection broke, so your question is asked again.",
+    de: "Die Verbindung ist abgebrochen, deshalb wird deine Frage noch einmal gestellt.",
+  },
+  "serving.stalled": {
+    en: "The answer has paused, because its machine or the connection is slow or lost.",
+    de: "Die Antwort stockt, weil ihr Rechner oder die Verbindung langsam oder ausgefallen ist.",
   },
   "serving.place": { en: "You are number {place} in the queue.", de: "Du bist Nummer {place} in der Warteschlange." },
   "serving.next": { en: "You are next.", de: "Du bist als Nächstes dran." },
@@ -309,8 +320,8 @@ export default {
   "welcome.community": { en: "Ask the model of {community}", de: "Frag das Modell von {community}" },
   "welcome.title": { en: "Ask the model", de: "Frag das Modell" },
   "welcome.documents": {
-    en: "Ask about anything in the community's documents, such as:",
-    de: "Frag nach allem, was in euren Dokumenten steht, etwa in:",
+    en: "Ask about anything in the community's documents, such as {names}.",
+    de: "Frag nach allem, was in euren Dokumenten steht, etwa in {names}.",
   },
   "welcome.anything": {
     en: "Ask a question, or have a text written, shortened or explained.",

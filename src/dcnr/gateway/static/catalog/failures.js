@@ -101,11 +101,11 @@ export default {
   },
   "failure.no_machine": {
     en:
-      "The model cannot answer now, because no machine is ready to run it. Try again later, or ask whoever runs " +
+      "The model cannot answer now, because no machine is ready to run it. If that lasts, ask whoever runs " +
       "your community to switch one on.",
     de:
-      "Das Modell kann gerade nicht antworten, weil kein Rechner dafür bereit ist. Versuch es später noch einmal " +
-      "oder bitte die Verantwortlichen deiner Community, einen einzuschalten.",
+      "Das Modell kann gerade nicht antworten, weil kein Rechner dafür bereit ist. Wenn das so bleibt, " +
+      "bitte die Verantwortlichen deiner Community, einen einzuschalten.",
   },
   "failure.stale": {
     en: "The connection is broken. What you see may be old. Trying again…",
@@ -137,10 +137,10 @@ export default {
   },
   "failure.no_trusted_machine": {
     en:
-      "This needs one of the community's trusted machines, and none is ready. Try again later, or ask whoever runs " +
+      "This needs one of the community's trusted machines, and none is ready. If that lasts, ask whoever runs " +
       "your community to switch one on.",
     de:
-      "Dafür ist ein vertrauenswürdiger Rechner nötig, und keiner ist bereit. Versuch es später noch einmal oder " +
+      "Dafür ist ein vertrauenswürdiger Rechner nötig, und keiner ist bereit. Wenn das so bleibt, " +
       "bitte die Verantwortlichen deiner Community, einen einzuschalten.",
   },
   "failure.no_own_machine": {

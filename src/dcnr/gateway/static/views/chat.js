@@ -1,8 +1,9 @@
 // The chat page: conversations with the current model, whose answers people can rate and correct.
 
-import { promptOf, useAnswering } from "../answering.js";
-import { discardFrom, useConversations } from "../conversations.js";
-import { storage, useDraft } from "../drafts.js";
+import { startAnswer, useAnswer } from "../answering.js";
+import { promptOf } from "../completion.js";
+import { draftsToDiscard, updateMessage, useConversations } from "../conversations.js";
+import { draftItem, storage, useDraft } from "../drafts.js";
 import { Failure } from "../failures.js";
 import { Icon } from "../icons.js";
 import { send } from "../live.js";
@@ -13,7 +14,7 @@ import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
 import { Chats } from "./chats.js";
 import { Composer } from "./messages.js";
 import { isWidened, OpenQuestions, readersText } from "./readers.js";
-import { Serving, useServing } from "./serving.js";
+import { AnswerStatus, Serving, useServing } from "./serving.js";
 import { Settings, Switches } from "./settings.js";
 import { Transcript } from "./transcript.js";
 import { Welcome } from "./welcome.js";
@@ -41,10 +42,10 @@ const Buttons = ({ listing, onList, onNew }) => html`
     </button>
   <//>`;
 
-// The dialog for a `rating` of the answer with the index `at`. Once submitted, the rating is noted in the conversation.
-function RateAnswer({ me, chat, at, rating, change, onClose }) {
-  const answer = chat.messages[at];
-  function rated(reply, corrected) {
+// The dialog for a `rating` of the answer with the index `at` in `chat`, as that was when the dialog opened. Once
+// submitted, the rating is noted in the conversation.
+function RateAnswer({ me, chat, at, rating, onClose }) {
+  function rated(answer, reply, corrected) {
     const corrects = rating === "bad" ? reply.submissions[0] : undefined;
     const noted = { ...answer, rating, corrects, note: thanks(reply) };
     if (rating !== "better") return noted;
@@ -53,10 +54,10 @@ function RateAnswer({ me, chat, at, rating, change, onClose }) {
     return { role, first, content, passages, excerpts, setting, rating, note: `${t("answer.yours")} ${noted.note}` };
   }
   function close(reply, corrected) {
-    if (reply) change({ messages: chat.messages.map((one, place) => (place === at ? rated(reply, corrected) : one)) });
+    if (reply) updateMessage(me, chat.id, at, chat.messages[at], (answer) => rated(answer, reply, corrected));
     onClose();
   }
-  const messages = promptOf(chat, chat.messages.slice(answer.first, at + 1));
+  const messages = promptOf(chat, chat.messages.slice(chat.messages[at].first, at + 1));
   return html`
     <${Rating} me=${me} draft="${chat.id}/${at}/text" rating=${rating} messages=${messages} onClose=${close} />`;
 }
@@ -64,42 +65,49 @@ function RateAnswer({ me, chat, at, rating, change, onClose }) {
 // The open conversation, with the field for its next message. `children` come above that field.
 function Thread({ me, conversations, answering, serving, library, following, onRate, onSettings, children }) {
   const { chat, isNew, begin, change } = conversations;
-  const { writing, answer, stop } = answering;
+  const { run, stop, messages, failed } = answering;
   const [text, setText] = useDraft(me, `${isNew ? "new" : chat.id}/next`);
-  const shown =
-    writing?.id === chat.id ? [...chat.messages.slice(0, -1), { ...writing, writing: true }] : chat.messages;
-  const first = shown.findLast((one) => one.role === "assistant" && one.content)?.first;
-  const hasDocuments = library.documents > 0 || shown.some((one) => one.passages);
+  const first = messages.findLast(({ role, content }) => role === "assistant" && content)?.first;
+  const hasDocuments = library.documents > 0 || messages.some(({ passages }) => passages);
 
-  function submit(content) {
-    setText();
+  function submit(question) {
     following.current = true;
-    answer([...chat.messages, { role: "user", content }]);
     if (isNew) begin();
+    if (startAnswer(me, chat, { question })) setText();
   }
-  // Asks again from the message `at` on, with another `question` if that message is one, or further `fields` in
-  // the request.
-  function redo(at, { question, fields }) {
-    if (!discardFrom(me, chat, at)) return;
+  // The text in the field moves into the conversation that a suggested question begins.
+  function askSuggested(question) {
+    submit(question);
+    if (text) storage.set(draftItem(me, `${chat.id}/next`), text);
+  }
+  // Asks again from the message `from` on: with an `edited` question if that message is one, or with further `fields`
+  // in the request.
+  function redo(from, { edited, fields }) {
+    const drafts = draftsToDiscard(me, chat, from);
+    if (!drafts) return;
     following.current = true;
-    answer(chat.messages.slice(0, at).concat(question ? { role: "user", content: question } : []), fields);
+    const at = edited ? from : from - 1;
+    const hasStarted = startAnswer(me, chat, { question: edited ?? chat.messages[at].content, at, fields, drafts });
+    if (hasStarted && edited) storage.set(draftItem(me, `${chat.id}/${at}/text`)); // The run has its text.
   }
   return html`
     <div class="thread">
       <${Transcript}
         me=${me}
         id=${chat.id}
-        messages=${shown}
+        messages=${messages}
         first=${first}
-        writing=${writing}
+        run=${run}
+        failed=${failed}
         following=${following}
         onRedo=${redo}
         onRate=${onRate}
       >
-        <${Welcome} me=${me} serving=${serving} busy=${Boolean(writing)} onAsk=${submit} />
+        <${Welcome} me=${me} serving=${serving} onAsk=${askSuggested} />
       <//>
       <div role="status">
-        ${!me.remembered && html`<${Serving} serving=${serving} waiting=${writing && !writing.content} />`}
+        ${run && html`<${AnswerStatus} serving=${serving} run=${run} />`}
+        ${!run && !me.remembered && html`<${Serving} serving=${serving} />`}
         <${Failure} error=${storage.error()} />
         ${isWidened(me, serving) && html`<p class="muted note">${readersText(me, serving)}</p>`}
       </div>
@@ -117,8 +125,8 @@ function Thread({ me, conversations, answering, serving, library, following, onR
         setText=${setText}
         action=${t("chat.send")}
         cancel=${t("chat.stop")}
-        disabled=${Boolean(writing)}
-        onCancel=${writing && stop}
+        disabled=${Boolean(run)}
+        onCancel=${run && stop}
         onSubmit=${submit}
       />
     </div>`;
@@ -126,12 +134,11 @@ function Thread({ me, conversations, answering, serving, library, following, onR
 
 export function Chat({ me, state }) {
   const conversations = useConversations(me);
-  const { chats, chat, save, change, erase } = conversations;
+  const { chats, chat, add, rename, change, erase } = conversations;
   const library = useLibrary(!me.remembered);
-  const answering = useAnswering(conversations, !me.remembered);
-  const { writing } = answering;
+  const answering = useAnswer(me, chat);
   const [opened, setOpened] = useState(me.opened_questions);
-  const serving = useServing(chat.model, Boolean(writing && !writing.content && !writing.reasoning), opened);
+  const serving = useServing(chat.model, Boolean(answering.run), opened);
   const [panel, setPanel] = useState(""); // The one that is open: "list", "settings" or none.
   const [rated, setRated] = useState(null);
   const following = useRef(true);
@@ -146,10 +153,10 @@ export function Chat({ me, state }) {
   return html`
     <div class="chat-page ${panel === "list" ? "listing" : ""}">
       <${Buttons} listing=${panel === "list"} onList=${() => toggle("list")} onNew=${() => open()} />
-      <${Chats} chats=${chats} current=${chat} save=${save} onOpen=${open} onDelete=${erase} />
+      <${Chats} chats=${chats} current=${chat} onAdd=${add} onRename=${rename} onOpen=${open} onDelete=${erase} />
       <${Thread}
         ...${{ me, conversations, answering, serving, library, following }}
-        onRate=${setRated}
+        onRate=${(chosen) => setRated({ ...chosen, chat })}
         onSettings=${() => toggle("settings")}
       >
         ${
@@ -160,9 +167,6 @@ export function Chat({ me, state }) {
             <//>`
         }
       <//>
-      ${
-        rated &&
-        html`<${RateAnswer} me=${me} chat=${chat} ...${rated} change=${change} onClose=${() => setRated(null)} />`
-      }
+      ${rated && html`<${RateAnswer} me=${me} ...${rated} onClose=${() => setRated(null)} />`}
     </div>`;
 }

@@ -16,7 +16,7 @@ export function download(chats) {
 }
 
 // Exports the conversations that were `found` by the search for `query`, and imports those that `chats` lacks.
-function Transfer({ chats, found, query, save }) {
+function Transfer({ chats, found, query, onAdd }) {
   const [said, setSaid] = useState("");
   const [add, { error }] = useAction(async ({ target }) => {
     const [file] = target.files;
@@ -24,7 +24,7 @@ function Transfer({ chats, found, query, save }) {
     const [added, present] = await imported(file, chats).catch(({ message }) => {
       throw failure("bad_import", message);
     });
-    for (const chat of added) save(chat, chat.at);
+    for (const chat of added) onAdd(chat);
     const count = added.length;
     setSaid(present ? t("chats.imported_some", { count, present }) : t("chats.imported", { count }));
   });
@@ -40,7 +40,7 @@ function Transfer({ chats, found, query, save }) {
     </div>`;
 }
 
-export function Chats({ chats, current, save, onOpen, onDelete }) {
+export function Chats({ chats, current, onAdd, onRename, onOpen, onDelete }) {
   const [query, setQuery] = useState("");
   const found = chats.filter(
     (chat) =>
@@ -49,7 +49,7 @@ export function Chats({ chats, current, save, onOpen, onDelete }) {
         folded(text).includes(folded(query.trim())),
       ),
   );
-  const rename = (chat, title) => title !== null && save({ ...chat, title: title.trim() }, chat.at);
+  const rename = (chat, title) => title !== null && onRename(chat.id, title.trim());
   return html`
     <div class="chat-list">
       <${Search} label=${t("chats.search")} value=${query} onInput=${setQuery} />
@@ -80,6 +80,6 @@ export function Chats({ chats, current, save, onOpen, onDelete }) {
           ${query && !found.length ? t("chats.none_found") : html`${t("chats.kept")} ${t("chats.safari")}`}
         </li>
       </ul>
-      <${Transfer} chats=${chats} found=${found} query=${query} save=${save} />
+      <${Transfer} chats=${chats} found=${found} query=${query} onAdd=${onAdd} />
     </div>`;
 }

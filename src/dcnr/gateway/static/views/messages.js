@@ -1,7 +1,9 @@
 // The messages of a conversation on the chat page, and the field in which they are written.
 
+import { CATALOG } from "../catalog.js";
+import { AWAITED } from "../completion.js";
 import { useDraft } from "../drafts.js";
-import { Failure, failure } from "../failures.js";
+import { Details, Failure, failure } from "../failures.js";
 import { copy, Markdown } from "../markdown.js";
 import { isGenerated } from "../sharing.js";
 import { Sources, usePassages } from "../sources.js";
@@ -9,6 +11,19 @@ import { rich, t } from "../texts.js";
 import { html, useEffect, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
 import { documentDate } from "../words.js";
 import { SubmitQuestion } from "./unanswered.js";
+
+const ENDINGS = new Map([
+  ["stopped", t("answer.stopped")],
+  ["length", t("answer.cut")],
+]);
+const CAVEATS = new Map([
+  ["indexing", t("answer.indexing")],
+  ["no_room", t("answer.no_room")],
+]);
+// The notes, in all languages, with which version 0.6.0 has stored an answer that is not whole.
+const OLD_ENDINGS = ["answer.stopped", "answer.cut", "answer.interrupted"].flatMap((key) =>
+  Object.values(CATALOG[key]),
+);
 
 const touch = matchMedia("(pointer: coarse)");
 
@@ -70,13 +85,16 @@ export function Question({ me, draft, message, busy, onEdit }) {
 
 // Whether a stored answer of version 0.6.0 has failed its audit after it was shown.
 const isWrong = (message) => message.check?.result === "wrong";
+const isWhole = ({ ended, error, reason, note }) => !(ended || error || reason || OLD_ENDINGS.includes(note));
 
 // The buttons below an answer. `draft`: the name under which a correction is kept.
 function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
   const [better] = useDraft(me, draft, null);
   const correctable = message.rating === "bad" || better !== null;
+  const isRatable = isGenerated(message) && !isWrong(message);
   const ratings = {
-    ...(isGenerated(message) && !isWrong(message) && { good: t("answer.good"), bad: t("answer.bad") }),
+    ...(isRatable && isWhole(message) && { good: t("answer.good") }),
+    ...(isRatable && { bad: t("answer.bad") }),
     better: better === null ? t("answer.improve") : t("answer.continue"),
   };
   const copyAnswer = ({ target }) => copy(message.content, target);
@@ -129,8 +147,17 @@ function basisOf({ type, passages, citations }) {
   return citations?.length === 0 ? t("answer.unsupported") : "";
 }
 
-// `actions`: the other properties of `Actions` and `Alternatives`.
-export function Answer({ message, ...actions }) {
+// Says why an answer is not whole. A connection or a machine that it has lacked may be back, so that is not claimed.
+function Ending({ message: { content, reasoning, ended, error, reason, note } }) {
+  if (ended) return html`<p class="muted note">${ENDINGS.get(ended)}</p>`;
+  if (AWAITED.includes(reason) || !(content || reasoning || error || reason || note))
+    return html`<p class="muted note">${t("answer.interrupted")}</p><${Details} message=${error} />`;
+  return html`<${Failure} error=${(error || reason) && failure(reason, error)} />`;
+}
+
+// `failed`: the error of a request that would have replaced the answer. `actions`: the other properties of `Actions` and
+// `Alternatives`.
+export function Answer({ message, failed, ...actions }) {
   const { sources, error } = usePassages(message);
   const basis = message.content && basisOf(message);
   const awaited = message.reasoning ? t("answer.thinking") : t("answer.waiting");
@@ -149,11 +176,15 @@ export function Answer({ message, ...actions }) {
           ? html`<${Markdown} text=${message.content} sources=${message.passages && (sources ?? [])} />`
           : message.writing && html`<p class="muted">${awaited}</p>`
       }
-      <${Failure} error=${message.error || message.reason ? failure(message.reason, message.error) : error} />
+      ${!message.writing && !failed && html`<${Ending} message=${message} />`}
+      <${Failure} error=${failed || error} />
+      ${failed && html`<p class="muted note">${t("answer.kept")}</p>`}
+      ${message.superseded && html`<p class="muted">${t("answer.waiting_again")}</p>`}
       ${basis && html`<p class="muted note">${basis}</p>`}
       <${Sources} sources=${sources} answer=${message.content} />
       ${hasAlternatives(message) && html`<${Alternatives} message=${message} ...${actions} />`}
       ${isWrong(message) && html`<p class="note wrong">${rich("check.wrong")}</p>`}
+      ${message.caveat && html`<p class="muted note">${CAVEATS.get(message.caveat)}</p>`}
       ${message.note && html`<p class="muted note">${message.note}</p>`}
       ${!message.writing && html`<${Actions} message=${message} ...${actions} />`}
     </div>`;

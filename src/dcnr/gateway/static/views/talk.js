@@ -1,6 +1,6 @@
 // A chat with a model through the gateway's API. A model without a chat template continues a text instead.
 
-import { ask, events } from "../live.js";
+import { events, streamed } from "../live.js";
 import { Card, Empty } from "../parts.js";
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
 
@@ -43,12 +43,14 @@ function useTurns() {
     setAsking(stop);
     show({});
     try {
-      const reply = await ask(path, { body, signal: stop.signal });
-      for await (const { choices, error } of events(reply)) {
-        if (error) throw error;
-        const { content = choices[0]?.text ?? "", reasoning = "" } = choices[0]?.delta ?? {};
-        show({ answer: turn.answer + content, reasoning: turn.reasoning + reasoning });
-      }
+      await streamed(path, { body, signal: stop.signal }, async (reply) => {
+        show({ answer: "", reasoning: "" }); // An earlier attempt may have broken off.
+        for await (const { choices, error } of events(reply)) {
+          if (error) throw error;
+          const { content = choices[0]?.text ?? "", reasoning = "" } = choices[0]?.delta ?? {};
+          show({ answer: turn.answer + content, reasoning: turn.reasoning + reasoning });
+        }
+      });
     } catch (error) {
       if (stop.signal.aborted) return;
       show({ error: error.message });

@@ -16,31 +16,38 @@ function endOf(log) {
 
 // `id`: that of the conversation. `first`: the index of the oldest message that the model sees. `following`: a ref that
 // says whether the list scrolls along with new text, which it does until the person scrolls away from its end.
-// `children` are shown while there are no messages.
-export function Transcript({ me, id, messages, first, writing, following, onRedo, onRate, children }) {
+// `run`, `failed`: those of `useAnswer`. `children` are shown while there are no messages.
+export function Transcript({ me, id, messages, first, run, failed, following, onRedo, onRate, children }) {
   const log = useRef();
+  const follow = () => void (following.current && log.current?.scrollTo(0, endOf(log.current)));
+  useLayoutEffect(follow, [id, messages.length, run?.answer, failed]);
+  // A status below the list makes it shorter.
   useLayoutEffect(() => {
-    if (following.current) log.current.scrollTo(0, endOf(log.current));
-  }, [id, messages.length, writing]);
+    const resizes = new ResizeObserver(follow);
+    resizes.observe(log.current);
+    return () => resizes.disconnect();
+  }, []);
   function onScroll({ target }) {
     following.current = endOf(target) - target.scrollTop < AT_END_PX;
   }
   function entry(message, at) {
-    const common = { me, message, key: `${id}/${at}`, draft: `${id}/${at}/text`, busy: Boolean(writing) };
+    const common = { me, message, key: `${id}/${at}`, draft: `${id}/${at}/text`, busy: Boolean(run) };
     if (message.role !== "user") {
+      const isLast = at === messages.length - 1;
       const rate = !me.nobody && ((rating) => onRate({ at, rating }));
       return html`
         <${Answer}
           ...${common}
           question=${messages[at - 1].content}
-          isLast=${at === messages.length - 1}
+          isLast=${isLast}
+          failed=${isLast && failed}
           onRedo=${(fields) => onRedo(at, { fields })}
           onRate=${rate}
         />`;
     }
     return html`
       ${at === first && html`<p class="forgotten muted note">${t("chat.memory")}</p>`}
-      <${Question} ...${common} onEdit=${(question) => onRedo(at, { question })} />`;
+      <${Question} ...${common} onEdit=${(edited) => onRedo(at, { edited })} />`;
   }
   return html`
     <div
@@ -48,7 +55,7 @@ export function Transcript({ me, id, messages, first, writing, following, onRedo
       ref=${log}
       role="log"
       aria-label=${t("chat.log")}
-      aria-busy=${String(Boolean(writing))}
+      aria-busy=${String(Boolean(run))}
       tabindex="0"
       onScroll=${onScroll}
     >

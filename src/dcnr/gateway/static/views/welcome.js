@@ -1,22 +1,25 @@
 // The start screen of a new conversation: what one can ask, and after joining the offer to save the personal link.
 
 import { key, useAsked } from "../live.js";
-import { t } from "../texts.js";
+import { rich, t } from "../texts.js";
 import { html } from "../vendor/htm-preact.js";
 import { LinkOffer } from "./devices.js";
 import { isWidened, readersText } from "./readers.js";
 
+// Names the newest documents in a sentence, as a link to all of them.
+const Documents = ({ names }) =>
+  rich("welcome.documents", { names: html`<a href="#/documents" dir="auto">${names.join(", ")}</a>` });
+
 // `onAsk` gets a suggested question that the person has chosen.
-export function Welcome({ me, serving, busy, onAsk }) {
+export function Welcome({ me, serving, onAsk }) {
   const { data, error } = useAsked("api/v1/suggestions");
   const { questions = [], topics = [] } = data ?? {};
   const suggestion = (question) => html`
-    <li><button class="quiet" dir="auto" disabled=${busy} onClick=${() => onAsk(question)}>${question}</button></li>`;
+    <li><button class="quiet" dir="auto" onClick=${() => onAsk(question)}>${question}</button></li>`;
   return html`
     <div class="welcome">
       <h1>${me.community ? t("welcome.community", { community: me.community }) : t("welcome.title")}</h1>
-      ${(data || error) && html`<p>${topics.length ? t("welcome.documents") : t("welcome.anything")}</p>`}
-      ${topics.length > 0 && html`<ul class="topics">${topics.map((topic) => html`<li dir="auto">${topic}</li>`)}</ul>`}
+      ${(data || error) && html`<p>${topics.length ? html`<${Documents} names=${topics} />` : t("welcome.anything")}</p>`}
       ${
         questions.length > 0 &&
         html`<p>${t("welcome.examples")}</p><ul class="suggestions">${questions.map(suggestion)}</ul>`
