@@ -224,6 +224,8 @@ async def test_a_producer_lists_removes_and_reopens_examples_on_the_command_line
     assert b"Answer 2." not in texts_in(local.home / "store")
     assert re.search(r"remove .*Outdated\n.* delete ", await run("examples", "show", 2))
     assert "its text is gone" in await run("examples", "reopen", 2, code=1)
+    await run("examples", "remove", 3, "--private")
+    assert re.search(r"^3 +rejected \(private\)", await run("examples", "list"), re.MULTILINE)
 
 
 @pytest.mark.trial(long=True)

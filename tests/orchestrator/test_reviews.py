@@ -82,6 +82,21 @@ def test_a_rejection_as_private_takes_an_approved_example_out_until_it_is_reopen
     assert (len(club.served()), len(club.trained()), is_usable()) == (1, 1, True)
 
 
+def test_an_organizers_removal_as_private_has_the_same_effect_also_after_a_plain_removal():
+    club = Club()
+    club.review("Cem", id := submitted(club, example()))
+    is_usable = freeze(club)
+    removals = [
+        m.ModerateSubmission(submission=id, action="remove", private=private) for private in (False, True, True)
+    ]
+    assert [(outcome(club.organize(removal)), is_usable()) for removal in removals] == [
+        ("done", True),
+        ("done", False),
+        ("already", False),
+    ]
+    assert outcome(club.review("Cem", submitted(club, example("Who has the keys?")))) == "submission_private"
+
+
 def test_the_text_of_a_reason_makes_no_rejection_private():
     club = Club()
     id = submitted(club, example())

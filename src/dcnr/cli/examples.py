@@ -53,7 +53,7 @@ def tell_corrections(net: Client) -> None:
 
 def _status(submission: dict[str, Any]) -> str:
     status: str = submission.get("detail", submission["status"])
-    return _DETAILS.get(status, status)
+    return f"{status} (private)" if submission.get("private") else _DETAILS.get(status, status)
 
 
 @app.command("list")
@@ -148,11 +148,14 @@ def remove(
     submission: SubmissionArgument,
     reason: ReasonOption = "",
     delete: Annotated[bool, typer.Option("--delete", help="Also delete the text. That cannot be undone.")] = False,
+    private: Annotated[
+        bool, typer.Option("--private", help="It has private information: also close the frozen datasets that hold it.")
+    ] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
     """Leave an example out of new datasets. Frozen ones that still hold it are named."""
-    _moderate(submission, "delete" if delete else "remove", reason, network, json)
+    _moderate(submission, "delete" if delete else "remove", reason, network, json, private=private)
 
 
 @app.command("reopen")
@@ -163,9 +166,11 @@ def reopen(
     _moderate(submission, "reopen", reason, network, json)
 
 
-def _moderate(submission: str, action: str, reason: str, network: str | None, json: bool) -> None:
+def _moderate(
+    submission: str, action: str, reason: str, network: str | None, json: bool, *, private: bool = False
+) -> None:
     with open_client(network) as net:
-        reply = net.moderate(submission, action, reason=reason)
+        reply = net.moderate(submission, action, reason=reason, private=private)
         print_result(json, reply, "number {number} is {status}".format_map(reply["submission"]))
         if datasets := ", ".join(reply["datasets"]):
             warn(f"frozen datasets that still hold its text: {datasets}. `dcnr data delete` deletes a dataset")

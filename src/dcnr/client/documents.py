@@ -129,10 +129,15 @@ class DocumentRequests(ReleaseRequests):
         ids of all documents that have one of them. Documents are downloaded a few at a time."""
         return (await referenced_passages(self, examples)).added_to(examples, tell)
 
-    async def moderate(self, submission: str | int, action: str, *, reason: str = "") -> dict[str, Any]:
-        """``remove``, ``reopen`` or ``delete`` an example or document, given by its id or number. Returns the ``submission``, and the
-        frozen ``datasets`` that still hold its text. Raises :class:`~dcnr.errors.Refused` while an older orchestrator shares the store."""
-        return await self.document(m.ModerateSubmission(submission=str(submission), action=action, reason=reason))
+    async def moderate(
+        self, submission: str | int, action: str, *, reason: str = "", private: bool = False
+    ) -> dict[str, Any]:
+        """``remove``, ``reopen`` or ``delete`` an example or document, given by its id or number. ``private``: it is taken out
+        like one that is rejected for private information. Returns the ``submission``, and the frozen ``datasets`` that still hold its text.
+        Raises :class:`~dcnr.errors.Refused` while an older orchestrator shares the store."""
+        return await self.document(
+            m.ModerateSubmission(submission=str(submission), action=action, reason=reason, private=private)
+        )
 
     async def paused_corrections(self) -> dict[str, Any]:
         """The first ``corrections`` whose passages have changed, and that are not approved again, with ``corrections_total``."""

@@ -51,7 +51,9 @@ async def _unanswered(request: Request, fields: Fields) -> dict[str, Any]:
 async def _moderate(request: Request, fields: Fields) -> dict[str, Any]:
     id, action, reason = fields.text("submission")[:100], fields.text("action"), fields.text("reason")
     seen = fields.integer("seen", 0, 0, NUMBER_MOST)
-    message = m.ModerateSubmission(submission=id, action=action, reason=reason, via="page", seen=seen)
+    message = m.ModerateSubmission(
+        submission=id, action=action, reason=reason, via="page", seen=seen, private=fields.flag("private")
+    )
     return await _as_moderator(request, message)
 
 

@@ -89,13 +89,20 @@ def overtaken(state: Submissions, submission: Submission) -> Overtaken:
     return _OVERTAKEN.get(submission.status, Overtaken(by="submission_revised"))
 
 
-def moderate(state: Submissions, submission: Submission, action: str, who: Entry, seen: int = 0) -> Decision:
+def moderate(
+    state: Submissions, submission: Submission, action: str, who: Entry, seen: int = 0, marks: list[str] | None = None
+) -> Decision:
     """Logs a producer's action. To remove a document always deletes its text. ``who``: who acts, when and why.
-    ``seen``: the log position at which the submission was shown; 0 = the present one."""
+    ``seen``: the log position at which the submission was shown; 0 = the present one.
+    With ``marks`` (:mod:`~.private`), a removal or deletion is for private information."""
     if action not in _OUTCOMES:
         raise UsageError(f"unknown action {action[:40]!r}: expected remove, reopen or delete")
     action = "delete" if submission.document and action == "remove" else action
-    if submission.status == _OUTCOMES[action]:
+    is_private = marks is not None and action != "reopen" and bool(submission.author)
+    is_done = (
+        submission.id in state.private if is_private and action == "remove" else submission.status == _OUTCOMES[action]
+    )
+    if is_done:
         return None
     if 0 < seen < submission.changed_at:
         return overtaken(state, submission)
@@ -108,7 +115,7 @@ def moderate(state: Submissions, submission: Submission, action: str, who: Entry
         )
     if action == "reopen" and not submission.author:
         raise Refused("a document that a producer has added has no review: remove it instead")
-    entry = who | {"do": action, "id": submission.id}
+    entry = who | {"do": action, "id": submission.id} | ({"private": {submission.id: marks}} if is_private else {})
     return entry | {"ids": [version.id for version in along]} if along and action == "delete" else entry
 
 

@@ -243,6 +243,8 @@ class ModerateSubmission(Message):
     by: CallerKey = ""
     seen: int = 0
     """The log position at which the submission was shown; 0 = the action applies to its present state."""
+    private: bool = False
+    """Whether a member's submission is removed or deleted for private information, which has the effect of such a rejection."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -69,10 +69,15 @@ class Moderation:
             return await log.act(lambda state: reviews.review(state, person, id, approve, reason, unix_s, seen_at))
         if message.approve:
             raise UsageError("expected a rejection together with private, found an approval")
-        marks: list[str] = []
-        if id in log.state.by_id and (text := await self._submissions.text(id)):
-            marks = private.logged_marks(_content(log.state.by_id[id], text))
+        marks = await self._marks(id)
         return await log.act(lambda state: reviews.reject_as_private(state, person, id, marks, reason, unix_s))
+
+    async def _marks(self, id: str) -> list[str]:
+        """Returns the marks by which a repetition of a submission is recognized; none if its text is gone."""
+        submission = self._submissions.log.state.by_id.get(id)
+        if submission is None or (text := await self._submissions.text(id)) is None:
+            return []
+        return private.logged_marks(_content(submission, text))
 
     async def undo(self, person: str, id: str) -> dict[str, Any]:
         await refuse_beside_older(self._older, "a review cannot be undone")
@@ -111,8 +116,9 @@ class Moderation:
         submissions = self._submissions
         state = await submissions.fresh()
         submission = moderation.find(state, message.submission)
+        marks = await self._marks(submission.id) if message.private else None
         outcome = await submissions.log.act(
-            lambda state: moderation.moderate(state, submission, message.action, who, message.seen)
+            lambda state: moderation.moderate(state, submission, message.action, who, message.seen, marks)
         )
         affected = versions.removed_with(state, submission)
         if submission.status == WITHDRAWN:

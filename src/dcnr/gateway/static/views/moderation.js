@@ -116,7 +116,7 @@ function Question({ me, submission, action, onAnswer, onClose }) {
       submission=${submission}
       action=${label}
       goes=${action === "delete" ? [title, ...versionsGoing(submission.removed_along)] : undefined}
-      onReason=${(write, { reason }) => onAnswer(write, reason)}
+      onReason=${onAnswer}
       onClose=${onClose}
     >
       ${action === "delete" ? deletion : t("moderation.remove_help")}
@@ -137,9 +137,9 @@ export function Moderation({ me, changes, onChange }) {
     onChange?.();
     return reload();
   }
-  async function moderate(write, { submission, action }, reason) {
+  async function moderate(write, { submission, action }, verdict) {
     setDone(null);
-    const request = { submission: submission.id, seen: submission.seen, action, reason };
+    const request = { submission: submission.id, seen: submission.seen, action, ...verdict };
     const reply = await write("api/v1/moderation", request, ONCE).finally(changed);
     setDone({ reply, text: t(ACTIONS[action][1], { title: titleOf(submission) }) });
   }
@@ -175,7 +175,7 @@ export function Moderation({ me, changes, onChange }) {
           <${Question}
             me=${me}
             ...${asked}
-            onAnswer=${(write, reason) => moderate(write, asked, reason)}
+            onAnswer=${(write, verdict) => moderate(write, asked, verdict)}
             onClose=${() => setAsked(null)}
           />`
       }

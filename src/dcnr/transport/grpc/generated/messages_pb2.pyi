@@ -3976,20 +3976,22 @@ class SearchSubmissions(_message.Message):
     def __init__(self, status: _Optional[str] = ..., text: _Optional[str] = ..., before: _Optional[int] = ..., documents: _Optional[bool] = ..., submission: _Optional[str] = ..., summary: _Optional[bool] = ...) -> None: ...
 
 class ModerateSubmission(_message.Message):
-    __slots__ = ("submission", "action", "reason", "via", "by", "seen")
+    __slots__ = ("submission", "action", "reason", "via", "by", "seen", "private")
     SUBMISSION_FIELD_NUMBER: _ClassVar[int]
     ACTION_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     VIA_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
     SEEN_FIELD_NUMBER: _ClassVar[int]
+    PRIVATE_FIELD_NUMBER: _ClassVar[int]
     submission: str
     action: str
     reason: str
     via: str
     by: str
     seen: int
-    def __init__(self, submission: _Optional[str] = ..., action: _Optional[str] = ..., reason: _Optional[str] = ..., via: _Optional[str] = ..., by: _Optional[str] = ..., seen: _Optional[int] = ...) -> None: ...
+    private: bool
+    def __init__(self, submission: _Optional[str] = ..., action: _Optional[str] = ..., reason: _Optional[str] = ..., via: _Optional[str] = ..., by: _Optional[str] = ..., seen: _Optional[int] = ..., private: _Optional[bool] = ...) -> None: ...
 
 class StandbyState(_message.Message):
     __slots__ = ("peer", "addresses", "url", "behind_s", "age_s", "problem", "waiting", "silent_s", "confirmed", "domains", "copy_only", "version", "disk", "excluded")
