@@ -4,7 +4,6 @@ import json
 from dataclasses import replace
 
 import pytest
-from dcnr.store.memory import MemoryStore
 
 from dcnr.devtools.sim.store import Store, StoreQuirks
 from dcnr.devtools.sim.store_port import AsyncStore

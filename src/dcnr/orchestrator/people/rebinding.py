@@ -234,7 +234,7 @@ class Rebinding:
             self._earlier.subtract(before.changed)
         self._in_use.discard(id)
         self._unread.discard(id)
-        if version.status == WITHDRAWN:
+        if version.status == WITHDRAWN or id in self._submissions.log.state.private:  # No reviewer may see its text.
             return
         if (indexed := indexed or before) is None:
             self._unread.add(id)
