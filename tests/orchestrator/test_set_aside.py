@@ -31,6 +31,9 @@ class Store:
     async def waiting(self):
         return [decision.description for decision in (await self.call(m.ListSetAside())).decisions]
 
+    async def in_use(self):
+        return [info.source_sha256 for info in (await self.call(m.ListDocuments())).documents]
+
     async def accept(self):
         numbers = tuple(decision.number for decision in (await self.call(m.ListSetAside())).decisions)
         return [decision.obstacle for decision in (await self.call(m.AcceptSetAside(numbers=numbers))).decisions]
@@ -45,10 +48,11 @@ def decision(log, **fields):
     return {"do": "decision", "decision": {"log": log, **fields}}
 
 
-def edition(number, unix_s, replaces=()):
+def edition(number, unix_s, *ancestors):
     passage = Passage(title="", heading="", page=0, text=f"answer {number} of doc")
     text = DocumentText(name="a.md", title="", source_sha256=str(number), passages=(passage,)).to_bytes()
-    details = {"person": "", "date": "", "by": "", "reader": 0, "replaces": list(replaces), "unix_s": unix_s}
+    replaces = [ancestor["id"] for ancestor in ancestors]
+    details = {"person": "", "date": "", "by": "", "reader": 0, "replaces": replaces, "unix_s": unix_s}
     return {"do": "document", "id": "document-" + sha256_of(b"%d" % number), "text": text.decode(), **details}
 
 
@@ -79,19 +83,47 @@ async def test_a_withdrawal_of_everything_covers_what_the_store_had_missed(store
 
 
 @simulated
-async def test_a_document_only_replaces_an_older_edition_and_its_former_id_gets_a_tombstone(store):
-    await store.deliver(first := edition(1, 10.0), edition(2, 20.0), edition(3, 15.0), first)
-    assert texts_on(store.objects) == {"answer 1 of doc", "answer 2 of doc"}
-    assert all(tombstone_key(edition(number, 0)["id"]) in store.objects for number in (1, 2, 3))
+async def test_an_edition_replaces_the_one_that_it_succeeds_whatever_the_clocks_say(store):
+    first = edition(1, 20.0)
+    lost, third = edition(2, 30.0, first), edition(3, 10.0, edition(2, 30.0), first)
+    await store.deliver(first, {"do": "erase", "id": lost["id"]}, third, first)
+    assert (await store.in_use(), texts_on(store.objects)) == (["3"], {"answer 1 of doc", "answer 3 of doc"})
+    assert all(tombstone_key(entry["id"]) in store.objects for entry in (first, third))
+
+
+@pytest.mark.parametrize("clock_error_s", [-3600, 3600])
+def test_both_editions_stay_if_both_stores_have_changed_a_document(clock_error_s):
+    @simulated
+    async def test(store):
+        await store.deliver(first := edition(1, 0.0))
+        (common,) = (await store.call(m.ListDocuments())).documents
+        await store.call(m.AddDocument(text=edition(4, 0.0)["text"].encode(), replaces=common.id))
+        second = edition(2, store.site.unix_s() + clock_error_s, first)
+        await store.deliver(second, edition(3, second["unix_s"], second, first), edition(4, 0.0, first))
+        assert await store.in_use() == ["4", "3"]
+        own, delivered = (await store.call(m.ListDocuments())).documents
+        await store.call(m.RetireDocument(document=delivered.id, chosen=own.id))
+        assert (await store.in_use(), len(texts_on(store.objects))) == (["4"], 4)
+
+    test()
 
 
 @simulated
-async def test_a_newer_edition_arrives_at_a_store_whose_clock_is_behind(store):
-    now = store.site.unix_s()
-    await store.deliver(edition(1, now))
-    store.site.clock_error_s -= 86_400
-    await store.deliver(edition(2, now + 1))
-    assert [info.source_sha256 for info in (await store.call(m.ListDocuments())).documents] == ["2"]
+async def test_a_removed_document_does_not_return_with_a_delivered_edition(store):
+    await store.deliver(first := edition(1, 0.0))
+    await store.call(m.ModerateSubmission(submission="1", action="delete"))
+    await store.deliver(second := edition(2, 0.0, first), edition(3, 0.0, second, first))
+    assert texts_on(store.objects) == set()
+
+
+@simulated
+async def test_a_governor_accepts_the_pruning_and_the_restoring_of_a_document(store):
+    await store.deliver(first := edition(1, 0.0), second := edition(2, 0.0, first))
+    await store.deliver(decision("submissions", do="retire", id=second["id"], unix_s=1))
+    assert (await store.waiting(), await store.in_use()) == (["a producer moves submission 2 into the history"], ["2"])
+    assert (await store.accept(), await store.in_use()) == ([], [])
+    await store.deliver(decision("submissions", do="restore", id=first["id"], unix_s=2))
+    assert (await store.accept(), await store.in_use()) == ([], ["1"])
 
 
 @simulated

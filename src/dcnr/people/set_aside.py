@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dcnr.documents.content.editions import Details
+from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, UnknownName
 from dcnr.model.graph import json_bytes
 from dcnr.people import joining, machines, moderation, reviews, standing, versions
@@ -18,7 +19,6 @@ from dcnr.people.actions import Decision, Overtaken
 from dcnr.people.directory import DECLINED, NAME_CHARACTERS, Directory, Person, no_key
 from dcnr.people.log import Entry, LogState, checked_time
 from dcnr.people.organizers import Actor
-from dcnr.people.submission import Submission
 from dcnr.people.submissions import Submissions
 
 _ID_DIGITS = 24
@@ -191,6 +191,11 @@ def decide_in_submissions(state: Submissions, directory: Directory, decision: En
     if decision["do"] == "details":
         details = {name: decision[name] for name in Details.__slots__ if name in decision}
         return moderation.change_details(state, id, details, who)
+    if decision["do"] == "restore":
+        return _applied(versions.restore(state, submission, who))
+    if decision["do"] == "retire":
+        chosen = state.queued.get(decision.get("chosen", "")) or decision.get("chosen")
+        return _applied(versions.retire(state, submission, who, moderation.find(state, chosen) if chosen else None))
     if decision["do"] in ("remove", "reopen"):
         return _applied(moderation.moderate(state, submission, decision["do"], who | {"reason": reason}))
     reviewer = _known(directory.people | directory.removed, decision["person"])
@@ -217,20 +222,18 @@ def _take_out(state: Submissions, id: str, decision: Entry, unix_s: float) -> En
     return _applied(reviews.reject_as_private(state, person, id, marks, reason, unix_s))
 
 
-def predecessor(state: Submissions, entry: Mapping[str, Any], name: str) -> Submission | None:
-    """Returns the version in use of the document that one which was set aside has replaced."""
-    if not entry["person"] and (named := versions.named(state, name)):
-        return named[0]
-    earlier = _earlier_version(state, entry)
-    return earlier and state.documents.get(earlier.lineage)
-
-
-def is_superseded(state: Submissions, entry: Mapping[str, Any], present: Submission | None) -> bool:
-    """Whether an official document that was set aside has been replaced or removed since. ``present``: its :func:`predecessor`."""
-    # The edition's own time decides: this machine's clock may be behind that of the edition which it replaces.
-    return present.unix_s > checked_time(entry["unix_s"]) if present else _earlier_version(state, entry) is not None
-
-
-def _earlier_version(state: Submissions, entry: Mapping[str, Any]) -> Submission | None:
-    ids = (state.queued.get(id) or id for id in (entry.get("succeeds", ""), *entry["replaces"]))
-    return next(filter(None, map(state.by_id.get, ids)), None)
+def place_of(state: Submissions, entry: Mapping[str, Any], document: DocumentText) -> str | None:
+    """Returns the id of the version that a document which was set aside replaces; '' = it is a document of its own, ``None`` = it is
+    dropped. No clock takes part: if this store has changed an official document too, both editions stay until somebody chooses."""
+    ancestors = (state.queued.get(id) or id for id in (entry.get("succeeds", ""), *entry["replaces"]))
+    earlier = next(filter(None, map(state.by_id.get, ancestors)), None)
+    present = versions.in_use(state, earlier.id) if earlier else None
+    if entry["person"]:  # Its reviewers choose.
+        return present.id if present else ""
+    in_use = filter(None, (present, *versions.named(state, document.name)))
+    if any(version.source_sha256 == document.source_sha256 for version in in_use):
+        return None
+    if earlier is None or (present and present is not earlier):
+        return ""
+    was_removed = versions.newest(state, earlier.id) is None and earlier.id not in state.history.expired
+    return None if was_removed else earlier.id

@@ -164,14 +164,14 @@ class Script:
         self._keys[name] = [name]
 
     async def _add_document(self, site: Site) -> None:
-        """Adds a producer's document, and perhaps a second edition, which replaces it."""
+        """Adds a producer's document, and perhaps further editions. Each replaces the one before, which stays in the history."""
         name, former = f"{next(self._numbers)}.md", ""
-        for _ in range(self.draw.randint(1, 2)):
+        for _ in range(self.draw.randint(1, 3)):
             site, text = self.draw.choice(self._stores() or [site]), f"answer {self.draw.getrandbits(40)} of doc"
             passage = Passage(title="", heading="", page=0, text=text)
             document = DocumentText(name=name, title="", source_sha256=text[7:-7], passages=(passage,))
-            self.checker.durability.optional.add(former)
-            await self._write(site, m.AddDocument(text=document.to_bytes()), SUBMISSION, former := text)
+            reply = await self._write(site, m.AddDocument(text=document.to_bytes(), replaces=former), SUBMISSION, text)
+            former = json.loads(reply.json)["id"]
             await elapse(self.draw.uniform(0, 10))
 
     async def _use_keys(self, site: Site) -> None:

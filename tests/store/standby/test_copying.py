@@ -13,6 +13,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.people.directory import Directory
 from dcnr.people.labels import concealed
 from dcnr.people.log import LABELS, TOMBSTONE, text_key, tombstone_key
+from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
 from dcnr.session import release, standby
 from dcnr.store.mirror import layout, markers
@@ -24,7 +25,7 @@ from dcnr.store.standby.hand_over import hand_over
 from dcnr.store.standby.remote import RemoteStore
 from dcnr.store.standby.replication import CurrentCopier, Replication
 from dcnr.store.standby.served import ServedMirror
-from dcnr.store.standby.set_aside import differing
+from dcnr.store.standby.set_aside import differing, entries_for
 from dcnr.store.standby.source import Source
 from dcnr.store.standby.takeover import prepare
 from dcnr.transport.grpc.codec import to_proto
@@ -333,6 +334,20 @@ async def test_a_label_is_delivered_with_its_decision_and_is_not_kept_among_what
     queued = [json.loads(await mirror.get(key)) for key in await mirror.list(standby.QUEUE)]
     assert [(entry["do"], "Olga" in str(entry)) for entry in queued] == [("label", True), ("decision", False)]
     assert await mirror.list(standby.ASIDE) == [f"{standby.ASIDE}1/{Directory.key(1)}"]
+
+
+async def test_a_version_that_has_expired_is_not_erased_at_the_successor_and_its_next_one_names_its_ancestors(tmp_path):
+    own = (await pair(tmp_path))[0]
+    first, second, third = (f"document-{sha256(bytes(size))}" for size in range(3))
+    version = {"do": "document", "person": "", "unix_s": 0, "document": {}}
+    entries = [version | {"id": first}, version | {"id": second, "succeeds": first}]
+    entries += [version | {"id": third, "succeeds": second}, {"do": "hour", "expired": [first, second]}]
+    for number, entry in enumerate(entries, 1):
+        await own.create(Submissions.key(number), json_bytes(entry))
+    await own.create(text_key(third), b"third")
+    lacked = [*map(Submissions.key, (2, 3, 4)), tombstone_key(first), tombstone_key(second)]
+    (delivered,) = await entries_for(own, lacked)
+    assert (delivered["id"], delivered["replaces"]) == (third, [second, first])
 
 
 async def test_a_replaced_store_deletes_the_names_that_its_successor_has_erased(tmp_path):

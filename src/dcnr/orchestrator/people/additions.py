@@ -37,9 +37,7 @@ class Addition:
     author: Person
     actor: Actor
     delivered: tuple[str, float] | None = None
-    """The id and the Unix time that the document had in a replaced store."""
-    beside: bool = False
-    """Whether a producer's file that names no document to replace stays beside those with its name, whatever text they share."""
+    """The id and the Unix time that the document had in a replaced store. It then replaces only what its message names."""
 
     @property
     def is_upload(self) -> bool:
@@ -119,10 +117,10 @@ class Additions:
     async def _replaced(self, state: Submissions, addition: Addition, sent: DocumentText) -> Submission | None:
         """Returns the version that a document replaces. A producer's file that names none in use may find one by its name."""
         replaces = addition.message.replaces
-        if addition.is_upload:
-            previous = versions.replaced_by_upload(state, replaces)
-        elif addition.beside or versions.in_use(state, replaces):
+        if addition.delivered or versions.in_use(state, replaces):
             previous = versions.newest(state, replaces)
+        elif addition.is_upload:
+            previous = versions.replaced_by_upload(state, replaces)
         else:
             previous = await self._most_similar(versions.named(state, sent.name), sent)
             previous = previous or versions.newest(state, replaces)

@@ -10,7 +10,7 @@ from typing import Any
 
 from dcnr.documents.calls import READ_DOCUMENTS
 from dcnr.documents.content.passages import DOCUMENT_BYTES, DocumentText, check_date, check_year
-from dcnr.errors import Refused, UnknownName
+from dcnr.errors import Refused, Unavailable, UnknownName
 from dcnr.ids import sha256_of
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.additions import Addition, Additions
@@ -45,16 +45,17 @@ class StoredDocuments:
         return await self._additions.add(Addition(message=message, author=author, actor=actor))
 
     async def deliver(self, entry: Mapping[str, Any], author: Person, unix_s: float) -> None:
-        """Applies a document that was set aside, unless it is an official one that has been replaced or removed since."""
+        """Applies a document that was set aside, unless it is an official one that has been removed since."""
         state, text = await self._submissions.fresh(), entry["text"].encode()
-        present = set_aside.predecessor(state, entry, DocumentText.from_bytes(text).name)
-        if not author.id and set_aside.is_superseded(state, entry, present):
+        if (replaces := set_aside.place_of(state, entry, DocumentText.from_bytes(text))) is None:
             return
-        replaces = present.id if present else ""
-        message = m.AddDocument(text=text, date=str(entry["date"]), reader=int(entry["reader"]), replaces=replaces)
+        date, reader = str(entry["date"]), int(entry["reader"])
+        message = m.AddDocument(text=text, date=date, reader=reader, replaces=replaces, seen=state.position)
         actor, delivered = set_aside.actor_of(entry), (checked_id(entry["id"]), unix_s)
+        addition = Addition(message=message, author=author, actor=actor, delivered=delivered)
         try:
-            await self._additions.add(Addition(message=message, author=author, actor=actor, delivered=delivered))
+            if "by" in await self._additions.add(addition):
+                raise Unavailable("a document has changed during its delivery: try again")
         except Refused as error:
             if error.reason_code != "duplicate_document":
                 raise

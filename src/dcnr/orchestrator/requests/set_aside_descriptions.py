@@ -36,6 +36,8 @@ _SENTENCES = {
     ("submissions", "remove"): "a producer removes {submission}",
     ("submissions", "reopen"): "a producer reopens {submission}",
     ("submissions", "details"): "a producer changes the date or other details of {submission}",
+    ("submissions", "restore"): "a producer brings {submission} back from the history",
+    ("submissions", "retire"): "a producer moves {submission} into the history",
     ("submissions", "encoder"): "a producer changes the encoder",
     ("votes", "open"): "a vote on {candidate} opens, for {voters} people",
     ("votes", "ballot"): "{person} casts a ballot on {candidate}",

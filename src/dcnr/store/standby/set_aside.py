@@ -31,6 +31,8 @@ Compare = Callable[[Mapping[str, str]], Awaitable[Collection[str]]]
 COMPARED_KEYS = 250
 """Most keys in one comparison, which a bucket reads within a request's deadline."""
 _RELEASE_LOG = "releases/log/"
+_DECISIONS = ("review", "undo", "remove", "reopen", "details", "restore", "retire", "encoder")
+"""Kinds of the entries in the submissions' log that wait for a governor."""
 
 
 def is_compared(key: str) -> bool:
@@ -132,6 +134,8 @@ async def _submissions(own: Store, lacked: Sequence[str]) -> tuple[list[Entry], 
         logged.update(map(people.submission_of, texts_of(await own.get(key))))
     original: dict[str, str] = {}
     """The ids under which submissions were first delivered, by their ids in this store."""
+    ancestors: dict[str, list[str]] = {}
+    """The versions before each document, the nearest first. The successor may lack some, because their texts are deleted."""
     contents: list[Entry] = []
     decisions: list[Entry] = []
     erased: set[str] = set()
@@ -147,10 +151,13 @@ async def _submissions(own: Store, lacked: Sequence[str]) -> tuple[list[Entry], 
             for queued, id in entry.get("queued", {}).items():
                 original[id or queued] = queued
                 logged.add(id or queued)
+            if before := entry.get("succeeds") or next(iter(entry.get("replaces", ())), ""):
+                ancestors[entry["id"]] = [original.get(before, before), *ancestors.get(before, ())]
             for text_key in texts_of(await own.get(key)):
                 if (text := await read(own, text_key)) is not None:
                     id = people.submission_of(text_key)
-                    contents.append(_content(entry, original.get(id, id), text))
+                    contents.append(_content(entry, original.get(id, id), text, ancestors.get(id, [])))
+            erased.update(entry.get("expired", ()))  # The successor counts the days of its own history.
             erase([*entry.get("ids", ()), *entry.get("replaces", ())])
             for id, marks in entry.get("private", {}).items():
                 review = (
@@ -159,19 +166,20 @@ async def _submissions(own: Store, lacked: Sequence[str]) -> tuple[list[Entry], 
                 decisions.append(review | {"do": "private", "id": original.get(id, id), "marks": marks})
             if entry["do"] == "delete":
                 erase([entry["id"]])
-            elif "private" not in entry and entry["do"] in ("review", "undo", "remove", "reopen", "details", "encoder"):
-                decisions.append(entry | {"id": original.get(entry["id"], entry["id"])})
+            elif "private" not in entry and entry["do"] in _DECISIONS:
+                ids = {name: original.get(entry[name], entry[name]) for name in ("id", "chosen") if name in entry}
+                decisions.append(entry | ids)
     erase(tombstones)
     return contents, decisions
 
 
-def _content(entry: Entry, id: str, text: bytes) -> Entry:
+def _content(entry: Entry, id: str, text: bytes, ancestors: Sequence[str]) -> Entry:
     delivered = {"id": id, "person": entry["person"], "unix_s": entry["unix_s"]}
     if "document" not in entry:
         return delivered | {"do": SUBMIT, "example": json.loads(text)}
     details = {"date": entry.get("found_date", ""), "reader": entry.get("reader", 0), "by": entry.get("by", "")}
-    details |= {name: entry[name] for name in ("succeeds", "by_organizer") if name in entry}
-    return delivered | details | {"do": DOCUMENT, "text": text.decode(), "replaces": entry.get("replaces", [])}
+    details |= {"by_organizer": entry.get("by_organizer", ""), "replaces": ancestors}
+    return delivered | details | {"do": DOCUMENT, "text": text.decode()}
 
 
 async def _votes(own: Store, lacked: Sequence[str]) -> list[Entry]:
