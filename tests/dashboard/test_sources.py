@@ -40,6 +40,8 @@ class Club(Orchestrator):
     async def document(self, message):
         if not isinstance(message, m.SubmitExamples):
             return await super().document(message)
+        if message.ids_only:
+            return {"submissions": [], "unknown": []}
         self.examples += map(RatedExample.from_bytes, message.examples)
         return {"new": 1, "submissions": [f"{len(self.examples):064}"]}
 

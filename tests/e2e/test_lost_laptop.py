@@ -43,7 +43,8 @@ async def report(page, event):
     await page.locator(f"{STATUS} p").first.wait_for()
     first_s, first = time.monotonic() - begun, await page.inner_text(STATUS)
     await shows(page.locator(STATUS), "machine is ready")
-    print(f"{event}: after {first_s:.1f} s {first!r}; after {time.monotonic() - begun:.1f} s that no machine is ready")
+    cause_s = time.monotonic() - begun
+    print(f"{event}: after {first_s:.1f} s {first!r}; after {cause_s:.1f} s that no machine is ready")  # noqa: T201
 
 
 async def goes_on(page):

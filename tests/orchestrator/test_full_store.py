@@ -6,10 +6,11 @@ from dcnr.orchestrator.requests.full_store import _ADDING, adds_data
 from dcnr.protocol import messages as m
 
 READING = "List", "Get", "Read", "Search", "Plan"
-REMOVING = {m.RevokeJoinLink, m.WithdrawExamples, m.CloseVote, m.CancelTraining, m.CleanUp, m.ErasePerson}
+REMOVING = {m.RevokeJoinLink, m.CloseVote, m.CancelTraining, m.CleanUp, m.ErasePerson}
 OF_PRODUCERS = {m.AnnounceGateway, m.ReportTraining, m.ModerateSubmission, m.SetOrganizer}
 BY_CONTENT = {
     m.ChangePerson,
+    m.WithdrawExamples,
     m.ReviewSubmission,
     m.SetConsent,
     m.OpenQuestions,
@@ -26,4 +27,6 @@ def test_every_request_about_people_is_classified():
 
 def test_a_member_can_take_away_but_not_toggle():
     assert [adds_data(m.SetConsent(key="k", named=named)) for named in (False, True)] == [False, True]
+    withdrawals = (m.WithdrawExamples(key="k", submissions=(), canceled=canceled) for canceled in (False, True))
+    assert list(map(adds_data, withdrawals)) == [False, True]
     assert [adds_data(m.RequestErasure(key="k", requested=asked)) for asked in (True, False)] == [False, True]

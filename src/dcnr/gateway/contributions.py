@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from starlette.requests import Request
@@ -18,8 +19,8 @@ from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.personal_models import People
 from dcnr.gateway.routes import MEMBERS, PEOPLE, Callers, Route
 from dcnr.inference.chat.output import has_thinking_switch
-from dcnr.people.corrections import unanswered
-from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
+from dcnr.people.corrections import QUESTION_CHARACTERS, unanswered
+from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch, checked_ids
 from dcnr.people.provenance import contributions
 from dcnr.protocol import messages as m
 from dcnr.protocol.people import FOLLOWED_MOST
@@ -77,7 +78,12 @@ async def _me(request: Request, fields: Fields) -> dict[str, Any]:
         if key_of(request):
             raise
         return {"nobody": str(error)}
-    return profile | {"example_bytes": EXAMPLE_BYTES, "batch_examples": BATCH_EXAMPLES, "batch_bytes": BATCH_BYTES}
+    return profile | {
+        "example_bytes": EXAMPLE_BYTES,
+        "batch_examples": BATCH_EXAMPLES,
+        "batch_bytes": BATCH_BYTES,
+        "question_characters": QUESTION_CHARACTERS,
+    }
 
 
 async def _consent(request: Request, fields: Fields) -> dict[str, Any]:
@@ -114,7 +120,14 @@ async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
     }
 
 
-async def _submit(request: Request, fields: Fields) -> dict[str, Any]:
+def _example_ids(fields: Fields, name: str) -> tuple[str, ...]:
+    given = fields.get(name) or []
+    if not isinstance(given, list):
+        raise fields.wrong(name, "a list of ids")
+    return checked_ids(given)
+
+
+async def _submit(request: Request, fields: Fields, *, ids_only: bool = False) -> dict[str, Any]:
     given = fields.get("examples")
     if not isinstance(given, list):
         raise fields.wrong("examples", "a list")
@@ -136,13 +149,27 @@ async def _submit(request: Request, fields: Fields) -> dict[str, Any]:
             reason_code="not_rated",
         )
     check_batch(len(texts), sum(map(len, texts)))
-    message = m.SubmitExamples(key=key_of(request), examples=texts, edited=fields.text("edited")[:100])
+    message = m.SubmitExamples(
+        key=key_of(request),
+        examples=texts,
+        edited=fields.text("edited")[:100],
+        ids_only=ids_only,
+        seen=_example_ids(fields, "seen"),
+    )
     return await people_of(request).calls.document(message)
 
 
-async def _submit_question(request: Request, fields: Fields) -> dict[str, Any]:
+async def _submit_question(request: Request, fields: Fields, *, ids_only: bool = False) -> dict[str, Any]:
     question = unanswered(fields.text("question")).prompt[0]["content"]
-    return await people_of(request).calls.document(m.SubmitQuestion(key=key_of(request), question=question))
+    message = m.SubmitQuestion(
+        key=key_of(request), question=question, ids_only=ids_only, seen=_example_ids(fields, "seen")
+    )
+    return await people_of(request).calls.document(message)
+
+
+async def _cancel(request: Request, fields: Fields) -> dict[str, Any]:
+    message = m.WithdrawExamples(key=key_of(request), submissions=_example_ids(fields, "submissions"), canceled=True)
+    return await people_of(request).calls.document(message)
 
 
 async def _read_file(request: Request, fields: Fields) -> dict[str, Any]:
@@ -237,6 +264,8 @@ ROUTES = (
     route("serving", _serving, MEMBERS),
     route("submissions", _own, PEOPLE),
     route("submissions", _submit, MEMBERS, post=JSON),
+    route("submissions/ids", partial(_submit, ids_only=True), MEMBERS, post=JSON),
+    route("submissions/cancel", _cancel, MEMBERS, post=JSON),
     route("submissions/status", _followed, PEOPLE),
     route("submissions/preview", _read_file, MEMBERS, post="application/octet-stream"),
     route("submissions/withdraw", _withdraw, PEOPLE, post=JSON),
@@ -244,6 +273,7 @@ ROUTES = (
     route("review/undo", _undo, MEMBERS, post=JSON),
     route("corrections", _to_correct, MEMBERS),
     route("unanswered", _submit_question, MEMBERS, post=JSON),
+    route("unanswered/ids", partial(_submit_question, ids_only=True), MEMBERS, post=JSON),
     route("releases", _provenance, MEMBERS),
     route("releases/{release:path}", _provenance, MEMBERS),
 )

@@ -30,9 +30,14 @@ def unanswered(question: str) -> RatedExample:
     return RatedExample.from_json({"prompt": [{"role": "user", "content": question}], "rejected": _NO_ANSWER})
 
 
+def has_short_question(example: RatedExample) -> bool:
+    """Whether an example's prompt is one question that is short enough to get the community's answer."""
+    return len(example.prompt) == 1 and len(example.prompt[0]["content"]) <= QUESTION_CHARACTERS
+
+
 def kind_of(example: RatedExample) -> str:
     """Returns the example's value in :attr:`Submissions.kinds`; '' = it needs none."""
-    is_short = len(example.prompt) == 1 and len(example.prompt[0]["content"]) <= QUESTION_CHARACTERS
+    is_short = has_short_question(example)
     corrects = example.chosen and (example.rejected or example.corrects)
     if is_short and example.rejected == _NO_ANSWER and not example.chosen:
         return UNANSWERED

@@ -280,6 +280,13 @@ def check_batch(count: int, size_bytes: int = 0) -> None:
         )
 
 
+def checked_ids(ids: Sequence[Any]) -> tuple[str, ...]:
+    """Returns the ids of one batch of examples. Raises :class:`InvalidData`."""
+    if len(ids) > BATCH_EXAMPLES or not all(map(is_sha256, ids)):
+        raise InvalidData(f"expected at most {BATCH_EXAMPLES:,} ids of examples, each of 64 hexadecimal digits")
+    return tuple(ids)
+
+
 def question_sha256(text: str) -> str:
     """The hash of a question, whatever its letter case, spacing and final punctuation."""
     words = fold_case(text).split()

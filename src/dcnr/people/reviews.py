@@ -77,6 +77,16 @@ def withdraw(state: Submissions, ids: Sequence[str], seen: int) -> Decision:
     return state.withdraw(ids)
 
 
+def cancel(state: Submissions, person: str, ids: Sequence[str]) -> Entry | None:
+    """Logs the withdrawal of submissions whose author has canceled them. Those that have not arrived never will, neither by a late
+    request nor from a standby's queue. Those of other authors are left alone."""
+    logged = (state.by_id.get(state.queued.get(id) or id) for id in ids)
+    own = [submission.id for submission in logged if submission and submission.author == person]
+    if awaited := [id for id in ids if state.awaits(id)]:
+        return {"do": "withdraw", "ids": [*own, *awaited], "queued": dict.fromkeys(awaited, "")}
+    return state.withdraw(own)
+
+
 def withdraw_all(state: Submissions, person: str, unix_s: float, seen: int) -> Decision:
     """Logs the beginning of the withdrawal of all of a person's submissions. ``seen``: as for :func:`withdraw`."""
     if any(0 < seen < submission.changed_at for submission in state.by_author.get(person, {}).values()):

@@ -249,10 +249,13 @@ class ModerateSubmission(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SubmitQuestion(Message):
-    """Submits a question that the documents do not answer. Answered like :class:`~.people.SubmitExamples`."""
+    """Submits a question that the documents do not answer. Answered like :class:`~.people.SubmitExamples`, whose
+    ``ids_only`` and ``seen`` it has."""
 
     key: str
     question: str
+    ids_only: bool = False
+    seen: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -207,6 +207,10 @@ class SubmitExamples(Message):
     """Each a serialized :class:`~dcnr.people.examples.RatedExample`."""
     edited: str = ""
     """Id of the submission whose edited version this is. It passes on a rejection for private information."""
+    ids_only: bool = False
+    """Whether nothing is stored, and the reply only has the ids that the examples would get."""
+    seen: tuple[str, ...] = ()
+    """The ids from such a reply. If one has been withdrawn since, the request is overtaken."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -218,6 +222,8 @@ class WithdrawExamples(Message):
     everything: bool = False
     seen: int = 0
     """The log position at which the submissions were shown; 0 = the withdrawal applies to their present state."""
+    canceled: bool = False
+    """Whether the person has canceled the submissions, which therefore need not have arrived."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

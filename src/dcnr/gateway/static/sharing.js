@@ -1,10 +1,11 @@
 // The dialog in which a person sees exactly what a submission shares and with whom, and the display of an example.
 
+import { useWrite } from "./actions.js";
 import { Attaching, withAttached } from "./attaching.js";
 import { useDraft } from "./drafts.js";
 import { Failure, failure } from "./failures.js";
-import { send, useAction } from "./live.js";
 import { CITATION, Passages, QuotedList, withoutQuotedList } from "./sources.js";
+import { useSubmit } from "./submitting.js";
 import { rich, t } from "./texts.js";
 import { html, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 
@@ -75,8 +76,9 @@ export function Sharing({ me, examples, ready = true, edited = false, isCorrecti
     !all &&
     examples.length > SHOWN &&
     html`<button class="more" onClick=${() => setAll(true)}>${t("share.all", { count: examples.length })}</button>`;
-  const [submit, { busy, error }] = useAction(async () =>
-    onClose(await send("api/v1/submissions", { examples, edited: replaces })),
+  const submitTexts = useSubmit(me);
+  const [submit, { busy, error }] = useWrite(async (write) =>
+    onClose(await submitTexts(write, "api/v1/submissions", { examples, edited: replaces })),
   );
   useLayoutEffect(() => {
     dialog.current.showModal();
@@ -109,6 +111,9 @@ export function Sharing({ me, examples, ready = true, edited = false, isCorrecti
     </dialog>`;
 }
 
+// Whether the last question of a prompt is too long for a community's answer.
+const hasLongQuestion = (me, prompt) => [...prompt.at(-1).content].length > me.question_characters;
+
 // Leaves out the oldest turns of an example until it has at most the size that the gateway accepts.
 function fitted(me, example) {
   const prompt = [...example.prompt];
@@ -130,7 +135,9 @@ export function Correction({ me, draft, example, initial = example.rejected, may
   const [keepsList, setKeepsList] = useDraft(me, `${draft}/list`, true);
   const ready = !["", example.rejected.trim()].includes(better.trim());
   // A community serves no correction that nobody has reviewed.
-  const canBeServed = mayBePublic && !(me.community && me.approvals === 0);
+  const isServing = mayBePublic && !(me.community && me.approvals === 0);
+  const isTooLong = hasLongQuestion(me, example.prompt);
+  const canBeServed = isServing && !isTooLong;
   const written = { ...example, chosen: ready ? better.trim() : "", public: canBeServed && isPublic };
   const hasList = example.quotation && !attached.length;
   if (!(hasList && keepsList)) written.quotation = undefined;
@@ -168,13 +175,15 @@ export function Correction({ me, draft, example, initial = example.rejected, may
             ${t("share.make_public")}
           </label>`
       }
+      ${isServing && isTooLong && html`<p class="muted note">${t("share.too_long", { most: me.question_characters })}</p>`}
       ${children}
     <//>`;
 }
 
-// The dialog for a rating of the last of `messages`: good, bad or better.
-export function Rating({ me, draft, messages, rating, onClose }) {
-  const { type, passages, excerpts, setting, corrects, quotation } = messages.at(-1);
+// The dialog for a rating of the last of `messages`: good, bad or better. `corrects`: the id of the person's bad rating of
+// it, if there is one.
+export function Rating({ me, draft, messages, rating, corrects, onClose }) {
+  const { type, passages, excerpts, setting, quotation } = messages.at(-1);
   const content = withoutQuotedList(messages.at(-1).content);
   const earlier = messages.slice(0, -1).filter((one, at, all) => isGenerated(one) && isGenerated(all[at + 1] ?? {}));
   const answers = earlier.filter((one) => one.role === "assistant");
@@ -191,7 +200,7 @@ export function Rating({ me, draft, messages, rating, onClose }) {
     rejected: "",
     [rating === "good" ? "chosen" : "rejected"]: content,
     // A later question may depend on the earlier ones, so it is only public if its author chooses that.
-    public: rating !== "good" && messages.length === 2,
+    public: rating !== "good" && messages.length === 2 && !hasLongQuestion(me, prompt),
     setting,
     ...(passages?.length && { passages, excerpts, quotation }),
   };

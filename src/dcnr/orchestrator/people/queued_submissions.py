@@ -14,7 +14,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import versions
-from dcnr.people.actions import outcome_of
+from dcnr.people.actions import Overtaken, outcome_of
 from dcnr.people.directory import Person
 from dcnr.people.examples import RatedExample, check_batch
 from dcnr.people.submission import Submission
@@ -66,10 +66,24 @@ class QueuedSubmissions(StoredSubmissions):
         waiting = (one for one in entries.values() if state.awaits(one.id) and one.id not in retracted)
         return sorted(waiting, key=lambda one: (one.unix_s, one.id)), retracted, state
 
-    async def submit(self, author: Person, serialized: Sequence[bytes], edited: str = "") -> dict[str, Any]:
+    def _examples(self, serialized: Sequence[bytes]) -> list[RatedExample]:
+        """Leaves the settings as they are: the store checks them at the delivery."""
         check_batch(len(serialized), sum(map(len, serialized)))
-        examples = [RatedExample.from_bytes(data) for data in serialized]
+        return [RatedExample.from_bytes(data) for data in serialized]
+
+    async def ids_of(self, author: Person, serialized: Sequence[bytes]) -> dict[str, Any]:
+        examples, (waiting, retracted, state) = self._examples(serialized), await self._queue()
+        ids = [state.text_of(example, author.id, retracted)[0] for example in examples]
+        queued = {submission.id for submission in waiting}
+        return {"submissions": ids, "unknown": [id for id in ids if state.awaits(id) and id not in queued]}
+
+    async def submit(
+        self, author: Person, serialized: Sequence[bytes], edited: str = "", seen: Sequence[str] = ()
+    ) -> dict[str, Any]:
+        examples = self._examples(serialized)
         effects, (waiting, retracted, state) = self._effects, await self._queue()
+        if not (retracted.isdisjoint(seen) and state.withdrawn.isdisjoint(seen)):
+            return outcome_of(Overtaken(by="submission_withdrawn"))
         by_id = {state.text_of(example, author.id, retracted)[0]: example for example in examples}
         new = [id for id in by_id if state.awaits(id) and queue_key(SUBMIT, id) not in self._entries]
         if len(waiting) + len(new) > effects.limits.standby_queue:
@@ -96,6 +110,20 @@ class QueuedSubmissions(StoredSubmissions):
         chosen = [id for id in own if id not in retracted] if ids is None else versions.with_history(state, ids)
         if not {*own, *retracted, *state.withdrawn}.issuperset(chosen):
             raise UnknownName("you have no such submission", reason_code="removed")
+        return await self._retract(person, chosen, set(own), retracted)
+
+    async def cancel(self, author: Person, ids: Sequence[str]) -> dict[str, Any]:
+        waiting, retracted, state = await self._queue()
+        known = {submission.id: submission for submission in waiting} | {
+            id: state.by_id[id] for id in ids if id in state.by_id
+        }
+        own = [id for id in ids if id not in known or known[id].author == author.id]
+        self.count(author, sum(id not in known and id not in retracted for id in own))
+        return await self._retract(author.id, own, set(own), retracted)
+
+    async def _retract(self, person: str, chosen: Sequence[str], own: set[str], retracted: set[str]) -> dict[str, Any]:
+        """Deletes the ``chosen`` submissions from the queue, and queues the withdrawals of those that are the person's ``own``.
+        ``retracted``: the ids whose withdrawals wait already."""
 
         async def retract(id: str) -> bool:
             if id in own:
@@ -109,7 +137,7 @@ class QueuedSubmissions(StoredSubmissions):
                 "the submission is withdrawn, but the standby does not delete its text: try again",
                 reason_code="not_deleted",
             )
-        is_new = not retracted.issuperset(set(own).intersection(chosen))
+        is_new = not retracted.issuperset(own.intersection(chosen))
         return {"outcome": "done" if is_new else "already", "withdrawn": len(chosen), "waiting": True}
 
     async def _by_author(self, person: str) -> dict[str, Submission]:

@@ -42,6 +42,7 @@ from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
+from dcnr.people.examples import checked_ids
 from dcnr.people.joining import not_confirmed
 from dcnr.people.log import checked_id, checked_time
 from dcnr.people.machines import owner_of
@@ -194,13 +195,13 @@ class People:
                 person = await self._confirmed(key)
                 outcome = await self.directory.act(lambda directory: directory.open_questions(person, opened))
                 return self._profile(person) | outcome
-            case m.SubmitExamples(key=key, examples=examples, edited=edited):
-                return await self.submissions.submit(await self._confirmed(key), examples, edited)
-            case m.SubmitQuestion(key=key, question=question):
-                return await self.submissions.submit(await self._confirmed(key), [unanswered(question).to_bytes()])
+            case m.SubmitExamples() | m.SubmitQuestion():
+                return await self._submit(message)
             case m.ListCorrections(known=known):
                 directory = await self.directory.fresh()
                 return await list_corrections(self._effects, self.submissions, directory, frozenset(known))
+            case m.WithdrawExamples(key=key, submissions=ids, canceled=True):
+                return await self.submissions.cancel(await self._confirmed(key), checked_ids(ids))
             case m.WithdrawExamples(key=key, submissions=ids, everything=everything, seen=seen):
                 person = await self._anybody(key)
                 withdrawal = partial(self.submissions.withdraw, person.id, None if everything else ids, seen)
@@ -318,6 +319,16 @@ class People:
     async def _anybody(self, key: str) -> Person:
         """Authenticates a request about the person's own data, which she may make before her confirmation."""
         return (await self.directory.fresh()).authenticate(key, community=self._effects.community is not None)
+
+    async def _submit(self, message: m.SubmitExamples | m.SubmitQuestion) -> dict[str, Any]:
+        author = await self._confirmed(message.key)
+        if isinstance(message, m.SubmitExamples):
+            examples, edited = message.examples, message.edited
+        else:
+            examples, edited = (unanswered(message.question).to_bytes(),), ""
+        if message.ids_only:
+            return await self.submissions.ids_of(author, examples)
+        return await self.submissions.submit(author, examples, edited, message.seen)
 
     async def _confirmed(self, key: str) -> Person:
         """Authenticates every other request. Raises :class:`~dcnr.errors.Refused` for an unconfirmed person."""

@@ -22,8 +22,8 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.labels import revealed
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.people import labels, moderation, private, reviews, versions
-from dcnr.people.actions import outcome_of
-from dcnr.people.corrections import kind_of
+from dcnr.people.actions import Overtaken, outcome_of
+from dcnr.people.corrections import has_short_question, kind_of
 from dcnr.people.directory import Person
 from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
 from dcnr.people.history import HOUR_S
@@ -112,12 +112,24 @@ class StoredSubmissions:
 
     # --- submitting and withdrawing -------------------------------------------------------------------------
 
-    async def submit(self, author: Person, serialized: Sequence[bytes], edited: str = "") -> dict[str, Any]:
-        """Stores all examples or none. ``edited``: the id of the submission that they replace. Raises :class:`InvalidData`, and
-        :class:`NoCapacity` beyond the person's rate limit."""
+    def _examples(self, serialized: Sequence[bytes]) -> list[RatedExample]:
         check_batch(len(serialized), sum(map(len, serialized)))
-        examples = [self._with_signed_setting(RatedExample.from_bytes(data)) for data in serialized]
-        state = await self.fresh()
+        return [self._with_signed_setting(RatedExample.from_bytes(data)) for data in serialized]
+
+    async def ids_of(self, author: Person, serialized: Sequence[bytes]) -> dict[str, Any]:
+        """Returns the ids that examples would get, and those of them that are ``unknown`` so far. Nothing is stored."""
+        examples, state = self._examples(serialized), await self.fresh()
+        ids = [state.text_of(example, author.id)[0] for example in examples]
+        return {"submissions": ids, "unknown": [id for id in ids if id not in state.by_id]}
+
+    async def submit(
+        self, author: Person, serialized: Sequence[bytes], edited: str = "", seen: Sequence[str] = ()
+    ) -> dict[str, Any]:
+        """Stores all examples or none. ``edited``: the id of the submission that they replace. ``seen``: their :meth:`ids_of`.
+        Raises :class:`InvalidData`, and :class:`NoCapacity` beyond the person's rate limit."""
+        examples, state = self._examples(serialized), await self.fresh()
+        if not state.withdrawn.isdisjoint(seen):  # The commit refuses ids that are withdrawn from now on.
+            return outcome_of(Overtaken(by="submission_withdrawn"))
         texts = [state.text_of(example, author.id) for example in examples]
         new = {id: data for id, data in texts if id not in state.by_id}
         self.count(author, len(new))
@@ -208,6 +220,16 @@ class StoredSubmissions:
             await self.delete_texts(some)
         datasets = await self.datasets_holding(state.by_id[id] for id in ids if id.startswith(DOCUMENT))
         return outcome | {"withdrawn": len(ids)} | ({"datasets": datasets} if datasets else {})
+
+    async def cancel(self, author: Person, ids: Sequence[str]) -> dict[str, Any]:
+        """Withdraws examples by their :meth:`ids_of`, whether or not they have arrived. Those that have not count towards the person's
+        rate limit, because each leaves a tombstone."""
+        state = await self.fresh()
+        self.count(author, sum(map(state.awaits, ids)))
+        outcome = await self.log.act(partial(reviews.cancel, person=author.id, ids=ids))
+        logged = (state.queued.get(id) or id for id in ids)
+        await self.delete_texts([id for id in logged if id in state.withdrawn])
+        return outcome
 
     async def datasets_holding(self, submissions: Iterable[Submission]) -> list[str]:
         """Names the frozen datasets with text of these submissions, except deleted datasets."""
@@ -407,12 +429,17 @@ def _withdrawn_along(state: Submissions, submission: Submission) -> dict[str, An
     return {"withdrawn_along": listed} if submission.document else {}
 
 
+def _shown_example(example: RatedExample) -> dict[str, Any]:
+    """Returns an example for a page. It only counts as public if its question can get the community's answer."""
+    return replace(example, public=example.public and has_short_question(example)).to_json()
+
+
 def _shown(submission: Submission, text: bytes | None, passages: int | None = None) -> dict[str, Any]:
     """Returns a submission for a page, with so many ``passages`` of a document. If the store has no text, ``example`` is ``None``, or there
     are no passages."""
     shown = {"id": submission.id, "number": submission.number, "unix_s": submission.unix_s}
     if not (summary := submission.document):
-        return shown | {"example": None if text is None else RatedExample.from_bytes(text).to_json()}
+        return shown | {"example": None if text is None else _shown_example(RatedExample.from_bytes(text))}
     first = () if text is None else DocumentText.from_bytes(text).passages[:passages]
     listed = [{"id": one.id, "heading": one.heading, "page": one.page, "text": one.text} for one in first]
     title = first[0].title if first else ""

@@ -36,6 +36,8 @@ def adds_data(request: m.Message) -> bool:
     match request:
         case m.AsOrganizer():
             return adds_data(request.request)
+        case m.WithdrawExamples():
+            return request.canceled  # It leaves tombstones for texts that were never stored.
         case m.ChangePerson():
             return request.action == "add"
         case m.ReviewSubmission():

@@ -13,6 +13,7 @@ export default {
   "answer.cut": { en: "The answer has reached its length limit.", de: "Die Antwort hat ihre maximale Länge erreicht." },
   "answer.stopped": { en: "Stopped.", de: "Angehalten." },
   "answer.yours": { en: "Your answer.", de: "Deine Antwort." },
+  "answer.submission": { en: "Your submission: {status}.", de: "Dein Beitrag: {status}." },
   "answer.of_community": {
     en: "<b>The community's answer of {date}</b> to {question}",
     de: "<b>Antwort der Community vom {date}</b> auf {question}",
@@ -306,6 +307,12 @@ export default {
   "share.make_public": {
     en: "Make it the community's answer. The question is clear by itself.",
     de: "Zur Antwort der Community machen. Die Frage ist für sich allein verständlich.",
+  },
+  "share.too_long": {
+    en: "A question of over {most} characters gets no community's answer, so yours is only used for training.",
+    de:
+      "Für eine Frage mit mehr als {most} Zeichen gibt es keine Antwort der Community. Deine Antwort dient deshalb " +
+      "nur dem Training.",
   },
   "share.include_earlier": {
     en:

@@ -8,11 +8,12 @@ import { Failure } from "../failures.js";
 import { Icon } from "../icons.js";
 import { send } from "../live.js";
 import { HeaderButtons } from "../parts.js";
-import { Rating, thanks } from "../sharing.js";
+import { Rating } from "../sharing.js";
 import { t } from "../texts.js";
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
 import { Chats } from "./chats.js";
 import { Composer } from "./messages.js";
+import { submissionOf } from "./rated.js";
 import { isWidened, OpenQuestions, readersText } from "./readers.js";
 import { AnswerStatus, Serving, useServing } from "./serving.js";
 import { Settings, Switches } from "./settings.js";
@@ -45,21 +46,21 @@ const Buttons = ({ listing, onList, onNew }) => html`
 // The dialog for a `rating` of the answer with the index `at` in `chat`, as that was when the dialog opened. Once
 // submitted, the rating is noted in the conversation.
 function RateAnswer({ me, chat, at, rating, onClose }) {
+  const seen = chat.messages[at];
   function rated(answer, reply, corrected) {
-    const corrects = rating === "bad" ? reply.submissions[0] : undefined;
-    const noted = { ...answer, rating, corrects, note: thanks(reply) };
-    if (rating !== "better") return noted;
+    const [submission] = reply.submissions;
+    if (rating !== "better") return { ...answer, rating, submission };
     const { chosen: content, passages, excerpts, setting } = corrected;
     const { role, first } = answer;
-    return { role, first, content, passages, excerpts, setting, rating, note: `${t("answer.yours")} ${noted.note}` };
+    return { role, first, content, passages, excerpts, setting, rating, submission };
   }
   function close(reply, corrected) {
-    if (reply) updateMessage(me, chat.id, at, chat.messages[at], (answer) => rated(answer, reply, corrected));
+    if (reply) updateMessage(me, chat.id, at, seen, (answer) => rated(answer, reply, corrected));
     onClose();
   }
-  const messages = promptOf(chat, chat.messages.slice(chat.messages[at].first, at + 1));
-  return html`
-    <${Rating} me=${me} draft="${chat.id}/${at}/text" rating=${rating} messages=${messages} onClose=${close} />`;
+  const messages = promptOf(chat, chat.messages.slice(seen.first, at + 1));
+  const corrects = seen.rating === "bad" ? submissionOf(seen) : undefined;
+  return html`<${Rating} ...${{ me, rating, messages, corrects }} draft="${chat.id}/${at}/text" onClose=${close} />`;
 }
 
 // The open conversation, with the field for its next message. `children` come above that field.

@@ -10,6 +10,7 @@ import { Sources, usePassages } from "../sources.js";
 import { rich, t } from "../texts.js";
 import { html, useEffect, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
 import { documentDate } from "../words.js";
+import { ratingText } from "./rated.js";
 import { SubmitQuestion } from "./unanswered.js";
 
 const ENDINGS = new Map([
@@ -125,7 +126,7 @@ function Alternatives({ me, message, question, busy, onRedo }) {
     <div class="row verdicts note">
       ${message.type === "declined" && redo(t("answer.let_guess"), { guess: true })}
       ${corrected && redo(t("answer.ask_model"), { corrections: false })}
-      ${!corrected && !me.nobody && html`<${SubmitQuestion} question=${question} />`}
+      ${!corrected && !me.nobody && html`<${SubmitQuestion} me=${me} question=${question} />`}
     </div>`;
 }
 
@@ -147,17 +148,19 @@ function basisOf({ type, passages, citations }) {
   return citations?.length === 0 ? t("answer.unsupported") : "";
 }
 
+const Note = ({ text }) => (text ? html`<p class="muted note">${text}</p>` : null);
+
 // Says why an answer is not whole. A connection or a machine that it has lacked may be back, so that is not claimed.
 function Ending({ message: { content, reasoning, ended, error, reason, note } }) {
-  if (ended) return html`<p class="muted note">${ENDINGS.get(ended)}</p>`;
+  if (ended) return html`<${Note} text=${ENDINGS.get(ended)} />`;
   if (AWAITED.includes(reason) || !(content || reasoning || error || reason || note))
-    return html`<p class="muted note">${t("answer.interrupted")}</p><${Details} message=${error} />`;
+    return html`<${Note} text=${t("answer.interrupted")} /><${Details} message=${error} />`;
   return html`<${Failure} error=${(error || reason) && failure(reason, error)} />`;
 }
 
-// `failed`: the error of a request that would have replaced the answer. `actions`: the other properties of `Actions` and
-// `Alternatives`.
-export function Answer({ message, failed, ...actions }) {
+// `failed`: the error of a request that would have replaced the answer. `submission`: the state of its rating.
+// `actions`: the other properties of `Actions` and `Alternatives`.
+export function Answer({ message, failed, submission, ...actions }) {
   const { sources, error } = usePassages(message);
   const basis = message.content && basisOf(message);
   const awaited = message.reasoning ? t("answer.thinking") : t("answer.waiting");
@@ -178,14 +181,14 @@ export function Answer({ message, failed, ...actions }) {
       }
       ${!message.writing && !failed && html`<${Ending} message=${message} />`}
       <${Failure} error=${failed || error} />
-      ${failed && html`<p class="muted note">${t("answer.kept")}</p>`}
+      <${Note} text=${failed && t("answer.kept")} />
       ${message.superseded && html`<p class="muted">${t("answer.waiting_again")}</p>`}
-      ${basis && html`<p class="muted note">${basis}</p>`}
+      <${Note} text=${basis} />
       <${Sources} sources=${sources} answer=${message.content} />
       ${hasAlternatives(message) && html`<${Alternatives} message=${message} ...${actions} />`}
       ${isWrong(message) && html`<p class="note wrong">${rich("check.wrong")}</p>`}
-      ${message.caveat && html`<p class="muted note">${CAVEATS.get(message.caveat)}</p>`}
-      ${message.note && html`<p class="muted note">${message.note}</p>`}
+      <${Note} text=${CAVEATS.get(message.caveat)} />
+      <${Note} text=${message.rating ? ratingText(message, submission) : message.note} />
       ${!message.writing && html`<${Actions} message=${message} ...${actions} />`}
     </div>`;
 }

@@ -2,6 +2,7 @@
 import { t } from "../texts.js";
 import { html, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
 import { Answer, Question } from "./messages.js";
+import { submissionOf, useSubmissions } from "./rated.js";
 
 const AT_END_PX = 40;
 
@@ -19,6 +20,7 @@ function endOf(log) {
 // `run`, `failed`: those of `useAnswer`. `children` are shown while there are no messages.
 export function Transcript({ me, id, messages, first, run, failed, following, onRedo, onRate, children }) {
   const log = useRef();
+  const submissions = useSubmissions(me, messages);
   const follow = () => void (following.current && log.current?.scrollTo(0, endOf(log.current)));
   useLayoutEffect(follow, [id, messages.length, run?.answer, failed]);
   // A status below the list makes it shorter.
@@ -41,6 +43,7 @@ export function Transcript({ me, id, messages, first, run, failed, following, on
           question=${messages[at - 1].content}
           isLast=${isLast}
           failed=${isLast && failed}
+          submission=${submissions[submissionOf(message)]}
           onRedo=${(fields) => onRedo(at, { fields })}
           onRate=${rate}
         />`;

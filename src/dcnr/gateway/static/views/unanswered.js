@@ -5,36 +5,36 @@ import { Confirm } from "../dialogs.js";
 import { Failure } from "../failures.js";
 import { send } from "../live.js";
 import { Card, Empty, useSome } from "../parts.js";
+import { useSubmit } from "../submitting.js";
 import { t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { moment } from "../words.js";
 
 const QUESTIONS_AT_ONCE = 5;
 
-export function SubmitQuestion({ question }) {
-  const [asking, setAsking] = useState(false);
-  const [submitted, setSubmitted] = useState(false);
-  async function submit(write) {
-    await write("api/v1/unanswered", { question });
-    setSubmitted(true);
-  }
+function ConfirmQuestion({ me, question, onSubmitted, onClose }) {
+  const submit = useSubmit(me);
   return html`
-    <button class="quiet" disabled=${submitted} onClick=${() => setAsking(true)}>
-      ${submitted ? t("unanswered.submitted") : t("unanswered.submit")}
+    <${Confirm}
+      title=${t("unanswered.submit")}
+      action=${t("share.submit")}
+      onConfirm=${(write) => submit(write, "api/v1/unanswered", { question }).then(onSubmitted)}
+      onClose=${onClose}
+    >
+      <p>${t("unanswered.confirm", { question })}</p>
+      <p class="muted">${t("unanswered.audience")}</p>
+    <//>`;
+}
+
+export function SubmitQuestion({ me, question }) {
+  const [asking, setAsking] = useState(false);
+  const [submitted, setSubmitted] = useState(null);
+  const onSubmitted = () => setSubmitted(question);
+  return html`
+    <button class="quiet" disabled=${submitted === question} onClick=${() => setAsking(true)}>
+      ${submitted === question ? t("unanswered.submitted") : t("unanswered.submit")}
     </button>
-    ${
-      asking &&
-      html`
-        <${Confirm}
-          title=${t("unanswered.submit")}
-          action=${t("share.submit")}
-          onConfirm=${submit}
-          onClose=${() => setAsking(false)}
-        >
-          <p>${t("unanswered.confirm", { question })}</p>
-          <p class="muted">${t("unanswered.audience")}</p>
-        <//>`
-    }`;
+    ${asking && html`<${ConfirmQuestion} ...${{ me, question, onSubmitted }} onClose=${() => setAsking(false)} />`}`;
 }
 
 // The list is loaded anew when `changes` is another value. `onChange`, which is called after a question is dismissed,

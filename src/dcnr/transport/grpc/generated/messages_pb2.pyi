@@ -3480,26 +3480,32 @@ class SetConsent(_message.Message):
     def __init__(self, key: _Optional[str] = ..., named: _Optional[bool] = ...) -> None: ...
 
 class SubmitExamples(_message.Message):
-    __slots__ = ("key", "examples", "edited")
+    __slots__ = ("key", "examples", "edited", "ids_only", "seen")
     KEY_FIELD_NUMBER: _ClassVar[int]
     EXAMPLES_FIELD_NUMBER: _ClassVar[int]
     EDITED_FIELD_NUMBER: _ClassVar[int]
+    IDS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     key: str
     examples: _containers.RepeatedScalarFieldContainer[bytes]
     edited: str
-    def __init__(self, key: _Optional[str] = ..., examples: _Optional[_Iterable[bytes]] = ..., edited: _Optional[str] = ...) -> None: ...
+    ids_only: bool
+    seen: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, key: _Optional[str] = ..., examples: _Optional[_Iterable[bytes]] = ..., edited: _Optional[str] = ..., ids_only: _Optional[bool] = ..., seen: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WithdrawExamples(_message.Message):
-    __slots__ = ("key", "submissions", "everything", "seen")
+    __slots__ = ("key", "submissions", "everything", "seen", "canceled")
     KEY_FIELD_NUMBER: _ClassVar[int]
     SUBMISSIONS_FIELD_NUMBER: _ClassVar[int]
     EVERYTHING_FIELD_NUMBER: _ClassVar[int]
     SEEN_FIELD_NUMBER: _ClassVar[int]
+    CANCELED_FIELD_NUMBER: _ClassVar[int]
     key: str
     submissions: _containers.RepeatedScalarFieldContainer[str]
     everything: bool
     seen: int
-    def __init__(self, key: _Optional[str] = ..., submissions: _Optional[_Iterable[str]] = ..., everything: _Optional[bool] = ..., seen: _Optional[int] = ...) -> None: ...
+    canceled: bool
+    def __init__(self, key: _Optional[str] = ..., submissions: _Optional[_Iterable[str]] = ..., everything: _Optional[bool] = ..., seen: _Optional[int] = ..., canceled: _Optional[bool] = ...) -> None: ...
 
 class ListSubmissions(_message.Message):
     __slots__ = ("key", "before", "documents", "ids")
@@ -3916,12 +3922,16 @@ class ListToCorrect(_message.Message):
     def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ...) -> None: ...
 
 class SubmitQuestion(_message.Message):
-    __slots__ = ("key", "question")
+    __slots__ = ("key", "question", "ids_only", "seen")
     KEY_FIELD_NUMBER: _ClassVar[int]
     QUESTION_FIELD_NUMBER: _ClassVar[int]
+    IDS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     key: str
     question: str
-    def __init__(self, key: _Optional[str] = ..., question: _Optional[str] = ...) -> None: ...
+    ids_only: bool
+    seen: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, key: _Optional[str] = ..., question: _Optional[str] = ..., ids_only: _Optional[bool] = ..., seen: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListCorrections(_message.Message):
     __slots__ = ("known",)
