@@ -22,7 +22,7 @@ EXPECTED = (
     (r"\w+ /healthz", KEYS),
     (r"GET /(static/.*|download/.*|manifest.webmanifest|service-worker.js|api/v1/(state|events))?", KEYS - {REMOVED}),
     (r"\w+ /api/v1/(join|cookie/key)", KEYS - {REMOVED}),
-    (r"GET /api/v1/(me|me/data|submissions)", KEYS - {"", REMOVED}),
+    (r"GET /api/v1/(me|me/data|submissions|submissions/status)", KEYS - {"", REMOVED}),
     (r"POST /api/v1/(me/erasure|me/link|submissions/withdraw)", KEYS - {"", REMOVED}),
     (r"GET /(metrics|api/v1/(datasets|sessions).*)", {API_KEY}),
     (rf"\w+ {ORGANIZE}.*", {ORGANIZER}),
