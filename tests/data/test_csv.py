@@ -19,7 +19,7 @@ from dcnr.data.tables.files import Table, read_table, read_tables
 from dcnr.data.tables.prepare import prepare_columns, prepare_tables, table_of
 from dcnr.data.tables.series import TableOptions
 from dcnr.errors import InvalidData, UsageError
-from dcnr.training.dataset import Manifest
+from dcnr.training.dataset import VALIDATION_SPLIT, Manifest
 
 pytestmark = pytest.mark.portable
 
@@ -88,6 +88,14 @@ class TestForms:
             "the first column has no name and is left out"
         }
         assert not read(tmp_path, PLAIN).notes
+
+    @pytest.mark.parametrize(
+        "content", ["Größe\n\nx,y\n1,2\n3,4\n", "\ufeffx,\ty\n1,\t2\n3,\t4\n", "sep=|\nx|y\n1|2\n3|4\n"]
+    )
+    def test_a_file_has_the_dataset_id_that_stores_know_it_by(self, tmp_path: Path, content: str) -> None:
+        (path := tmp_path / "a.csv").write_bytes(content.encode())
+        prepared = prepare_tables([[path]], TableOptions(), name="a", split=VALIDATION_SPLIT)
+        assert prepared.id == "5b75012b0f8f12434347ea2ed1bfc2e53c6c949fc9b9042e9ed8feba357dc17a"
 
     def test_names_are_those_of_the_file(self, tmp_path: Path) -> None:
         same(read(tmp_path, ' "Größe, cm" ;ß\n1;2\n'), **{"Größe, cm": np.array([1]), "ß": np.array([2])})

@@ -43,3 +43,28 @@ def test_a_cell_may_have_16_mib_in_examples_and_tables(tmp_path: Path) -> None:
     assert conversation.messages[1]["content"] == cell
     assert read_table([path]).arrays["question"].tolist() == [1]
     assert csv.field_size_limit() == limit
+
+
+@pytest.mark.trial
+def test_preparing_datasets_leaves_the_settings_of_the_process(tmp_path: Path) -> None:
+    (tmp_path / "a.csv").write_bytes("Größe;y\n1,5;2\n".encode("cp1252"))
+    (tmp_path / "a.txt").write_bytes("Die Größe der Boote. ".encode("cp1252") * 99)
+    program = """
+import csv, gc, locale, logging, os, pathlib, random, socket, sys, numpy
+
+def settings():
+    return [
+        (csv.field_size_limit(), csv.list_dialects(), dict(os.environ), locale.setlocale(locale.LC_ALL)),
+        (logging.root.level, list(logging.root.handlers), gc.isenabled(), gc.get_threshold(), random.getstate()),
+        (sys.getrecursionlimit(), sys.get_int_max_str_digits(), socket.getdefaulttimeout()),
+        (numpy.geterr(), numpy.get_printoptions()),
+    ]
+
+before = settings()
+from dcnr.client.ports import ReadOptions
+from dcnr.roles.client import TOOLKIT
+for path in pathlib.Path(sys.argv[1]).iterdir():
+    TOOLKIT.prepare(path, ReadOptions(tokenizer="bytes"), lambda *_: None)
+assert settings() == before
+"""
+    subprocess.run([sys.executable, "-c", program, tmp_path], check=True)
