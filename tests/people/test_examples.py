@@ -1,10 +1,13 @@
 """Which examples are accepted, read from a file, and held out."""
 
 import gzip
+import io
 import json
 
+import openpyxl
 import pytest
 
+from dcnr.data.chat import uploads
 from dcnr.data.chat.uploads import read_upload
 from dcnr.documents.content.passages import Passage, with_passages, without_passages
 from dcnr.errors import InvalidData
@@ -64,7 +67,7 @@ def test_files_as_people_save_them_give_the_same_example(name, content):
 @pytest.mark.parametrize(
     ("name", "content", "reason"),
     [
-        ("a.xlsx", b"PK", "Save a spreadsheet as CSV"),
+        ("a.ods", b"PK", "Save a spreadsheet as CSV"),
         ("a.csv", gzip.compress(b"Question,Answer\nq,a\n"), "uncompressed"),
         ("a.csv", b"Question,Answer\n", "no example"),
         ("a.csv", b"", "a.csv is empty"),
@@ -85,6 +88,24 @@ def test_one_bad_row_is_named_without_advice_on_the_whole_file(row):
     with pytest.raises(InvalidData, match=r"^a\.csv, line 3: (?!.*(first row|--))") as caught:
         read_upload("a.csv", b"Question,Answer\nWhere?,Here\n" + row)
     assert caught.value.reason_code == "bad_example"
+
+
+@pytest.mark.trial
+def test_a_workbook_is_read_in_a_process_with_limits(monkeypatch):
+    def saved(*rows):
+        workbook, file = openpyxl.Workbook(), io.BytesIO()
+        for row in (["Frage", "Antwort"], *rows):
+            workbook.active.append(row)
+        workbook.save(file)
+        return file.getvalue()
+
+    assert read_upload("a.XLSX", saved(["Größe?", 9]))[0] == [RatedExample(prompt=(ASK,), chosen="9")]
+    with pytest.raises(InvalidData, match=r"^a\.xlsx, sheet 'Sheet', row 2: 'Frage' is empty") as caught:
+        read_upload("a.xlsx", saved([None, 9]))
+    assert caught.value.reason_code == "bad_example"
+    monkeypatch.setattr(uploads, "WORKBOOK_CPU_S", 0.001)
+    with pytest.raises(InvalidData, match="too much time or memory"):
+        read_upload("a.xlsx", saved(["Größe?", 9]))
 
 
 def test_examples_keep_their_split_and_a_held_out_question_is_never_trained_on():

@@ -246,11 +246,11 @@ export default {
 
   "examples.formats": {
     en:
-      "CSV with the columns Question and Answer, or JSON Lines with messages. Up to {count} examples and {size} at " +
-      "once, each of at most {each}.",
+      "CSV or Excel (XLSX) with the columns Question and Answer, or JSON Lines with messages. Up to {count} examples " +
+      "and {size} at once, each of at most {each}.",
     de:
-      "CSV mit den Spalten „Question“ und „Answer“ oder JSON Lines mit „messages“. Bis zu {count} Beispiele und " +
-      "{size} auf einmal, jedes höchstens {each}.",
+      "CSV oder Excel (XLSX) mit den Spalten „Frage“ und „Antwort“ oder JSON Lines mit „messages“. Bis zu {count} " +
+      "Beispiele und {size} auf einmal, jedes höchstens {each}.",
   },
   "examples.notes": {
     en: "Check that the file was read as you meant it. Entries without a good answer are left out.",

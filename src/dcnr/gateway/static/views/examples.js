@@ -34,7 +34,7 @@ async function preview(me, file) {
 const FileField = ({ me, busy, onChange }) => html`
   <label class="field">
     ${t("examples.upload")}
-    <input type="file" accept=".csv,.tsv,.txt,.json,.jsonl,.ndjson" disabled=${busy} onChange=${onChange} />
+    <input type="file" accept=".csv,.tsv,.xlsx,.txt,.json,.jsonl,.ndjson" disabled=${busy} onChange=${onChange} />
   </label>
   <p class="muted note">
     ${t("examples.formats", { count: me.batch_examples, size: bytes(me.batch_bytes), each: bytes(me.example_bytes) })}
