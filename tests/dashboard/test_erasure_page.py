@@ -71,7 +71,7 @@ async def test_an_unconfirmed_member_downloads_and_asks_and_an_organizer_confirm
         await pictured("plan")
         dataset(objects, "community-v2")
         await press("erasure.confirm", dialog)
-        await shows(page, text("failure.erasure_changed"))
+        await shows(page, text("failure.overtaken_plan_changed"))
         await shows(page, text("erasure.deletes_datasets", names="community-v1, community-v2"))
         await pictured("changed")
         assert has(objects, "0171-555")

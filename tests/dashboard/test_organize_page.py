@@ -58,6 +58,8 @@ async def test_an_organizer_confirms_renews_removes_and_handles_join_links(langu
         await dialog.get_by_label("Maximiliane").uncheck()
         await pictured("several")
         await dialog.get_by_role("button", name=text("people.confirm_chosen").format(count=1)).click()
+        await shows(page, text("people.confirmed").format(names="Max"))
+        await pictured("confirmed")
 
         await press("people.renew", page.get_by_role("listitem", name="Max", exact=True))
         await press("people.renew", dialog)

@@ -158,7 +158,7 @@ def test_the_plan_changes_nothing_and_the_cleanup_frees_what_it_has_shown():
     assert before_bytes - club.large_bytes() == sum(item["size_bytes"] for item in items)
     base = {weights_key(stored.sha256) for stored in club.releases["base"].weights.values()}
     assert {key for key in club.objects if key.endswith((".safetensors", ".bin"))} == base
-    assert (club.plan(unreleased=True), club.clean(items)) == ([], {"deleted": []})
+    assert (club.plan(unreleased=True), club.clean(items)) == ([], {"deleted": [], "kept": [], "outcome": "already"})
     assert club.ask(m.GetTally(key=""))["candidate"] == "lost"
 
 
@@ -185,7 +185,7 @@ def test_what_has_become_needed_since_the_plan_stays(state):
     club.train("new", init_from=club.session, then=state)
     club.promote(club.releases["lost"])
     before_bytes = club.large_bytes()
-    assert (club.clean(items), club.large_bytes()) == ({"deleted": []}, before_bytes)
+    assert (club.clean(items)["deleted"], club.large_bytes()) == ([], before_bytes)
 
 
 def test_a_suspended_session_and_its_dataset_stay():
@@ -220,7 +220,8 @@ def test_a_session_stays_if_it_has_trained_on_since_the_plan():
     stage.world.checker.sessions.clear()  # It knows only the steps of the recipe.
     stage.ask(m.ControlSession(session=shown["name"], action="extend", steps=8, learning_rate=0.1), for_s=10)
     assert stage.ask(m.SessionQuery())[0].sessions[0].state == "finished"
-    assert json.loads(stage.ask(m.CleanUp(items=(shown["id"],)))[0].json) == {"deleted": []}
+    reply = json.loads(stage.ask(m.CleanUp(items=(shown["id"],)))[0].json)
+    assert reply == {"deleted": [], "kept": [shown["id"]], "outcome": "overtaken", "by": "needed_again"}
 
 
 def test_nothing_goes_that_was_not_shown_nor_what_that_needs():
@@ -229,7 +230,11 @@ def test_nothing_goes_that_was_not_shown_nor_what_that_needs():
     items = club.plan()
     club.train("later", init_from="lost", then="stop")
     club.objects[weights_key("1" * 64)] = b"its second object"
-    assert club.clean(items) == {"deleted": [items[0]["id"]]}
+    assert club.clean(items) == {
+        "deleted": [items[0]["id"]],
+        "kept": [item["id"] for item in items[1:]],
+        "outcome": "done",
+    }
     assert club.shown() == {"later": "empty", "simulated": "released", "lost": "closed", "uploads": "unused"}
 
 
@@ -271,7 +276,7 @@ def test_the_weights_of_a_running_import_stay():
     club.objects[weights_key("0" * 64)] = b"uploaded"
     items = club.plan()[-1:]
     club.ask(m.PrepareRelease(name="new", network=the_network().id))
-    assert (club.clean(items), club.ask(m.PlanCleanup())["waiting_bytes"]) == ({"deleted": []}, len(b"uploaded"))
+    assert (club.clean(items)["deleted"], club.ask(m.PlanCleanup())["waiting_bytes"]) == ([], len(b"uploaded"))
 
 
 def test_only_the_pieces_of_the_chosen_encoder_stay():
@@ -297,7 +302,7 @@ def test_a_full_store_is_cleaned(kinds):
     club.objects[weights_key(next(iter(club.releases["lost"].weights.values())).sha256)] = bytes(1 << 20)
     club.objects[next(key for key in club.objects if "/objects/" in key)] = bytes(1 << 20)
     club.orchestrator.store.capacity_bytes = 2 << 20
-    assert club.clean(items) == {"deleted": [item["id"] for item in items]}
+    assert club.clean(items)["deleted"] == [item["id"] for item in items]
 
 
 def test_a_store_that_stays_full_says_so():

@@ -5,6 +5,7 @@ from dataclasses import replace
 from dcnr.model.graph import json_bytes
 from dcnr.people.directory import Directory, key_sha256
 from dcnr.protocol import messages as m
+from tests.answers.test_corrections import QUESTION
 from tests.answers.test_corrections import Club as CorrectingClub
 from tests.gateway.test_people import ANA, BEN
 from tests.orchestrator.test_erasure import erase, plan_of
@@ -92,8 +93,30 @@ def test_approved_corrections_outlive_their_authors_membership_until_the_erasure
     corrections = [orchestrator.correct("Cem", corrects=bad_answer), orchestrator.correct()]
     orchestrator.ask(m.ChangePerson(action="remove", name=ANA))
     assert orchestrator.in_force() == corrections[::-1]
-    orchestrator.ask(erase(plan_of(orchestrator, ANA)))
+    plan = plan_of(orchestrator, ANA)
+    assert (plan["answers"], [*plan["subjects"].values()]) == (1, [QUESTION])
+    orchestrator.ask(erase(plan))
     assert orchestrator.in_force() == []
+
+
+def test_an_erasure_carries_out_the_plan_that_was_seen_or_nothing():
+    orchestrator = CorrectingClub()
+
+    def erasure():
+        plan = plan_of(orchestrator, ANA)
+        return replace(erase(plan), seen=plan["seen"])
+
+    orchestrator.ask(m.RequestErasure(key=ANA, requested=True))
+    for change, by in (
+        (m.RequestErasure(key=ANA, requested=False), "erasure_taken_back"),
+        (m.UploadDocument(key=ANA, text=document("late.md", "Written later.")), "plan_changed"),
+    ):
+        stale = erasure()
+        orchestrator.ask(change)
+        before = dict(orchestrator.objects)
+        assert (orchestrator.ask(stale)["by"], orchestrator.objects) == (by, before)
+    fresh = erasure()
+    assert [orchestrator.ask(fresh)["outcome"] for _ in range(2)] == ["done", "already"]
 
 
 def test_the_corrections_of_somebody_whom_an_older_version_has_removed_stay_ended():

@@ -365,6 +365,23 @@ def test_the_erasure_of_its_author_brings_the_previous_version_back_and_names_th
     assert (reply["corrections_total"], club.fees(), has(club.objects, "February")) == (1, [FEES], False)
 
 
+def test_the_plan_of_an_erasure_tells_documents_from_versions_and_names_what_remains():
+    club = Club()
+    earlier, in_use = club.replace("Ben", LATER), club.replace("Ben", DEARER)
+    club.review("Ana", whole := club.upload("Ben", "Guests pay 5 euros.", replaces=""))
+    club.upload("Ben", "Nobody pays.")
+    club.upload("Cem", DEARER + " Pay in cash.")
+    plan = club.ask(m.GetErasurePlan(name="Ben"))
+    assert ({*plan["documents"]}, plan["earlier"], plan["staying"]) == ({earlier, in_use, whole}, [earlier], [in_use])
+    assert (plan["uploads"], plan["remains"], plan["subjects"]) == (
+        ["rules.md"],
+        {"submissions": ["6"]},
+        {"6": "rules.md"},
+    )
+    club.organize(m.ErasePerson(person=plan["person"], confirmed=tuple(plan["documents"]), seen=plan["seen"]))
+    assert (club.fees(), has(club.objects, "February"), has(club.objects, "Guests")) == ([FEES], False, False)
+
+
 def test_a_correction_that_waits_follows_further_changes():
     club = Club(approvals=2)
     id = club.correct()

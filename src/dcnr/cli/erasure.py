@@ -68,7 +68,7 @@ def erase(
     else:
         say(f"{done.name or name} is erased")
         unforeseen = {kind: names for kind, names in done.remains.items() if names != plan.remains.get(kind)}
-        _show_list("These remain too:", _described(unforeseen))
+        _show_list("These remain too:", _described(unforeseen, done.subjects))
 
 
 def _list_waiting(net: Client, json: bool) -> None:
@@ -84,16 +84,29 @@ def _list_waiting(net: Client, json: bool) -> None:
 
 def _show(plan: Plan) -> None:
     deleted = [f"the name, the reasons of reviews, and the submissions ({plan.submissions:,})"]
-    deleted += [f"the approved document {name}" for name in plan.documents.values()]
+    if plan.answers:
+        deleted.append(f"among these, corrections that are served as the community's answers ({plan.answers:,})")
+    deleted += [_document(plan, id) for id in plan.documents]
+    deleted += [f"the file {name}, which is not approved" for name in plan.uploads]
     deleted += [f"the dataset {name} ({id[:12]})" for id, name in plan.datasets.items()]
     _show_list(f"Erasing {plan.name} deletes:", deleted)
     _show_list("Answers then use these earlier versions again, unless you replace them first:", plan.returning)
-    _show_list("These remain:", [*_described(plan.remains), *_ALWAYS_REMAINING])
+    _show_list("These remain:", [*_described(plan.remains, plan.subjects), *_ALWAYS_REMAINING])
 
 
-def _described(remains: dict[str, list[str]]) -> list[str]:
+def _document(plan: Plan, id: str) -> str:
+    if id in plan.earlier:
+        return f"the earlier version {plan.documents[id]} in a document's history"
+    if id in plan.staying:
+        return f"the person's version {plan.documents[id]} of a document that stays"
+    return f"the approved document {plan.documents[id]}"
+
+
+def _described(remains: dict[str, list[str]], subjects: dict[str, str]) -> list[str]:
     from dcnr.people.erasure import REMAINS
 
+    if numbers := remains.get("submissions"):
+        remains = remains | {"submissions": [f"{number} ({subjects[number]!r})" for number in numbers]}
     return [f"{REMAINS.get(kind, kind)}: {', '.join(names)}" for kind, names in remains.items()]
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from dcnr.client.documents import DocumentRequests
 from dcnr.client.ports import Progress
-from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, UnknownName, UsageError
+from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Refused, UnknownName, UsageError
 from dcnr.ids import PeerId
 from dcnr.membership.invite import SECRET_CHARACTERS
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
@@ -88,9 +88,14 @@ class PeopleRequests(DocumentRequests):
 
     async def erase_person(self, plan: Plan) -> Plan:
         """Carry out a plan of :meth:`plan_erasure`, and return what was deleted and what remains. Raises :class:`~dcnr.errors.Refused`
-        if something must end first, or if it would delete a dataset or an approved document that the plan lacks."""
-        request = m.ErasePerson(person=plan.person, confirmed=(*plan.documents, *plan.datasets))
-        return Plan.from_json(await self.document(request))
+        if something must end first, or if the plan has changed."""
+        request = m.ErasePerson(person=plan.person, confirmed=(*plan.documents, *plan.datasets), seen=plan.seen)
+        if "by" in (reply := await self.document(request)):
+            raise Refused(
+                "the plan has changed, so nothing was erased: repeat the erasure to see the new one",
+                reason_code="erasure_changed",
+            )
+        return Plan.from_json(reply)
 
     async def confirm_person(self, name: str) -> str:
         """Make a person who has joined by a link a member, and return the name. Raises :class:`UnknownName`."""

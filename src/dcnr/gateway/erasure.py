@@ -40,7 +40,9 @@ async def _erase(request: Request, fields: Fields) -> dict[str, Any]:
     confirmed = fields.get("confirmed")
     if not isinstance(confirmed, list) or not all(isinstance(id, str) for id in confirmed):
         raise fields.wrong("confirmed", "a list of ids")
-    reply = await as_organizer(request, m.ErasePerson(person=fields.text("person"), confirmed=tuple(confirmed)))
+    message = m.ErasePerson(person=fields.text("person"), confirmed=tuple(confirmed), seen=fields.text("seen"))
+    if "by" in (reply := await as_organizer(request, message)):
+        return reply
     people, statuses = people_of(request), None
     await people.library.refresh()
     with suppress(Unavailable):  # The erasure has succeeded.

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any
 
 from dcnr.documents.language.folding import fold_case
 from dcnr.errors import Refused, UnknownName, UsageError
+from dcnr.ids import sha256_of
+from dcnr.model.graph import json_bytes
 from dcnr.people.actions import Decision, Overtaken
-from dcnr.people.directory import BEGUN, ERASED, Directory, Person
+from dcnr.people.directory import BEGUN, ERASED, REQUESTED, Directory, Person
 from dcnr.people.log import Entry
 from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
@@ -17,6 +19,7 @@ from dcnr.protocol import messages as m
 PARTS = "people", "work"
 """The parts of a store from which an erasure deletes, as :class:`~dcnr.protocol.status.GetStatus` names them."""
 _ID_DIGITS = 12
+_DIGEST_DIGITS = 24
 OBSTACLES = {
     "training": "the training {}: cancel it with `dcnr vote training --cancel`, or wait for its vote",
     "sessions": "the session {}: let it finish, or end it with `dcnr session stop`",
@@ -46,7 +49,15 @@ class Plan:
     submissions: int
     """Number of the person's submissions that are not withdrawn yet, with the documents."""
     documents: dict[str, str]
-    """The names of the person's approved documents, by id."""
+    """The names of the person's approved versions of documents, by id. Each is a whole document, unless one of the next two has it."""
+    earlier: list[str]
+    """Ids of those that are in a document's history."""
+    staying: list[str]
+    """Ids of those in use whose document stays, because another person's version returns."""
+    uploads: list[str]
+    """The names of the person's files that are not approved."""
+    answers: int
+    """Number of the person's corrections that are served as the community's answers."""
     returning: list[str]
     """The names of the earlier versions that answers use again in place of these documents."""
     datasets: dict[str, str]
@@ -55,11 +66,22 @@ class Plan:
     """The names of what must end first, by the kinds of :data:`OBSTACLES` that occur."""
     remains: dict[str, list[str]]
     """Likewise for :data:`REMAINS`."""
+    subjects: dict[str, str]
+    """The file's name or the question of each submission that remains, by its number."""
+    seen: str
+    """Digest of what the erasure deletes, and of what returns."""
 
     @staticmethod
     def from_json(value: Mapping[str, Any]) -> Plan:
         """Converts an orchestrator's reply, to which a later version may have added fields."""
         return Plan(**{field.name: value[field.name] for field in fields(Plan)})
+
+    def overtaken(self, seen: str) -> Overtaken | None:
+        """Says why this is not the plan that a caller has ``seen``. Once an erasure has begun, its own work changes the plan."""
+        if seen in ("", self.seen) or self.stage in (BEGUN, ERASED):
+            return None
+        is_taken_back = seen.startswith(REQUESTED) and not self.stage
+        return Overtaken(by="erasure_taken_back" if is_taken_back else "plan_changed")
 
     def check(self, confirmed: Collection[str]) -> None:
         """Raises :class:`Refused` if something must end first, or if a document or dataset is not ``confirmed``."""
@@ -71,6 +93,11 @@ class Plan:
                 f"the plan has changed, and also deletes {', '.join(new)}: repeat the erasure to confirm that",
                 reason_code="erasure_changed",
             )
+
+
+def digest(stage: str, *ids: Iterable[str]) -> str:
+    """Returns :attr:`Plan.seen`. It begins with the stage, because a plan that a person has asked for ends with her request."""
+    return f"{stage}/{sha256_of(json_bytes([sorted(group) for group in ids]))[:_DIGEST_DIGITS]}"
 
 
 def find(directory: Directory, id: str, name: str) -> Person:
@@ -101,6 +128,13 @@ def request(directory: Directory, id: str, stage: str) -> Decision:
     if person is not None and person.erasure in (BEGUN, ERASED):
         return Overtaken(by="erasure_begun")
     return directory.advance_erasure(id, stage)
+
+
+def begin(directory: Directory, id: str, planned_at: str) -> Decision:
+    """Begins an erasure, unless the person has taken her request back since the stage ``planned_at``."""
+    if planned_at == REQUESTED and not find(directory, id, "").erasure:
+        return Overtaken(by="erasure_taken_back")
+    return directory.advance_erasure(id, BEGUN)
 
 
 def is_name_of(person: Person, text: str) -> bool:

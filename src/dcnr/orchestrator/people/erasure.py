@@ -19,7 +19,8 @@ from dcnr.orchestrator.people.older import refuse_beside_older
 from dcnr.orchestrator.people.own_data import own_data
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.people import erasure, labels
-from dcnr.people.directory import BEGUN, ERASED, REQUESTED, Directory, Person
+from dcnr.people.actions import outcome_of
+from dcnr.people.directory import ERASED, REQUESTED, Directory, Person
 from dcnr.people.log import EVIDENCE, LABELS, submission_of, text_key, tombstone_key
 from dcnr.people.organizers import Actor, check_change
 from dcnr.protocol import messages as m
@@ -50,7 +51,7 @@ class Erasure:
             case m.GetErasurePlan(name=name, person=id):
                 return asdict(await self.plans.of(erasure.find(await self._directory.fresh(), id, name)))
             case m.ErasePerson():
-                return asdict(await self._erase(message, actor))
+                return await self._erase(message, actor)
 
     async def deliver_label(self, label: str, data: bytes) -> None:
         """Stores a label that was set aside. If its person is erased, a tombstone makes the sender delete it. Raises ``ValueError``."""
@@ -83,16 +84,21 @@ class Erasure:
         ]
         return {"people": people}
 
-    async def _erase(self, message: m.ErasePerson, actor: Actor) -> erasure.Plan:
-        """Returns the plan that was carried out."""
+    async def _erase(self, message: m.ErasePerson, actor: Actor) -> dict[str, Any]:
+        """Returns the outcome with the plan that was carried out, or if it is overtaken, with the present one."""
         directory, id = await self._directory.fresh(), message.person
         person = erasure.find(directory, id, "")
         check_change(directory, actor, directory.people.get(id))
         await refuse_beside_older(self.changes.older, "nobody can be erased")
         plan = await self.plans.of(person)
+        if overtaken := plan.overtaken(message.seen):
+            return asdict(plan) | outcome_of(overtaken)
         plan.check(message.confirmed)
-        await self.changes.act(actor, partial(Directory.advance_erasure, id=id, stage=BEGUN))
+        beginning = await self.changes.act(actor, partial(erasure.begin, id=id, planned_at=plan.stage))
+        if "by" in beginning:
+            return asdict(await self.plans.of(person)) | beginning
         await self.changes.act(actor, partial(Directory.remove, id=id))
+        (await self.plans.of(person)).check(message.confirmed)  # A document may have been approved meanwhile.
         while id not in (await self._submissions.fresh()).erased:  # Another orchestrator may log a last submission.
             await self._submissions.withdraw(id, None)
             await self._submissions.log.commit(partial(erasure.seal, person=id))
@@ -102,8 +108,9 @@ class Erasure:
             await self._effects.delete_dataset(dataset)
         await self._submissions.delete_texts([EVIDENCE + one for one in await self.plans.evidence_of(person)])
         await self._delete_labels(person)
-        await self._directory.commit(partial(Directory.advance_erasure, id=id, stage=ERASED))
-        return replace(plan, stage=ERASED, datasets=plan.datasets | sealed.datasets, remains=sealed.remains)
+        outcome = await self._directory.act(partial(Directory.advance_erasure, id=id, stage=ERASED))
+        done = replace(plan, stage=ERASED, datasets=plan.datasets | sealed.datasets)
+        return asdict(replace(done, remains=sealed.remains, subjects=sealed.subjects)) | outcome
 
     async def _delete_labels(self, person: Person) -> None:
         """Deletes the person's labels, others' reasons about the person's submissions, and the name where a crash has left it unlogged."""

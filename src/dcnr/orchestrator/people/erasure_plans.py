@@ -14,13 +14,14 @@ from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.datasets import stored_datasets
 from dcnr.orchestrator.people.labels import revealed
-from dcnr.orchestrator.people.stored_log import StoredLog
+from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.people import moderation, versions
+from dcnr.people import corrections, moderation, versions
 from dcnr.people.directory import Directory, Person
-from dcnr.people.erasure import Plan, is_name_of
+from dcnr.people.erasure import Plan, digest, is_name_of
+from dcnr.people.examples import RatedExample
 from dcnr.people.set_aside import SetAside
 from dcnr.people.submission import APPROVED, REPLACED, WITHDRAWN, Submission
 from dcnr.people.submissions import is_frozen_name
@@ -30,6 +31,7 @@ from dcnr.trust.evidence import described, description_key
 from dcnr.trust.responses import WrongResponse
 
 _ID_DIGITS = 12
+_QUESTION_CHARACTERS = 80
 
 
 @dataclass(eq=False, repr=False)
@@ -63,10 +65,11 @@ class ErasurePlans:
             "sessions": list(map(_session_name, reading)),
             "votes": [str(votes.running.number)] if votes.running and votes.running.candidate in releases else [],
         }
+        derived = self._derived(own)
         remains = {
             "releases": list(releases.values()),
             "sessions": list(map(_session_name, sessions)),
-            "submissions": [str(submission.number) for submission in self._derived(own)],
+            "submissions": [str(submission.number) for submission in derived],
             "documents": [
                 submission.document["name"]
                 for submission in state.all
@@ -78,23 +81,39 @@ class ErasurePlans:
             "invites": list(person.invites),
             "namesakes": await self.namesakes(person),
         }
+        subjects = await concurrently(self.effects, self._subject, [submission.id for submission in derived])
+        directory = await self.directory.fresh()
+        going = state.by_author.get(person.id, {})
+        files = {id: submission.document["name"] for id, submission in going.items() if submission.document}
+        in_use, earlier = ([id for id in files if going[id].status == status] for status in (APPROVED, REPLACED))
+        returning = versions.returning(state, person.id)
+        lineages = {version.lineage for version in returning}
+        answers = corrections.in_force(state, directory, needs_review=self.effects.community is not None)
         return Plan(
             person=person.id,
             name=person.name,
             stage=person.erasure,
-            submissions=len(state.by_author.get(person.id, ())),
-            documents={
-                submission.id: submission.document["name"]
-                for submission in own
-                if submission.document and submission.status in (APPROVED, REPLACED)
-            },
-            returning=[
-                version.document["name"] for version in versions.returning(state, person.id) if version.document
-            ],
+            submissions=len(going),
+            documents={id: files[id] for id in (*in_use, *earlier)},
+            earlier=earlier,
+            staying=[id for id in in_use if going[id].lineage in lineages],
+            uploads=[name for id, name in files.items() if going[id].status not in (APPROVED, REPLACED)],
+            answers=sum(correction.author == person.id for correction in answers),
+            returning=[version.document["name"] for version in returning if version.document],
             datasets=datasets,
             obstacles={kind: names for kind, names in obstacles.items() if names},
             remains={kind: names for kind, names in remains.items() if names},
+            subjects={str(submission.number): subject for submission, subject in zip(derived, subjects, strict=True)},
+            seen=digest(person.erasure, going, in_use, earlier, datasets, (version.id for version in returning)),
         )
+
+    async def _subject(self, id: str) -> str:
+        """Returns the name of a document, or the beginning of an example's question."""
+        if document := self.submissions.log.state.by_id[id].document:
+            return str(document["name"])
+        text = await self.submissions.text(id)
+        question = "" if text is None else RatedExample.from_bytes(text).prompt[-1]["content"]
+        return " ".join(question.split())[:_QUESTION_CHARACTERS]
 
     async def namesakes(self, person: Person) -> list[str]:
         """Returns the ids of the others who have or had a person's name, also of those whose addition waits for a governor."""

@@ -88,6 +88,28 @@ export default {
     de: { one: "{count} Beitrag.", other: "{count} Beiträge." },
   },
   "erasure.deletes_document": { en: "The approved document {name}.", de: "Das freigegebene Dokument {name}." },
+  "erasure.deletes_version": {
+    en: "The person's version {name}. The document itself stays.",
+    de: "Die Fassung {name} dieser Person. Das Dokument selbst bleibt.",
+  },
+  "erasure.deletes_earlier": {
+    en: "The earlier version {name} in a document's history.",
+    de: "Die frühere Fassung {name} im Verlauf eines Dokuments.",
+  },
+  "erasure.deletes_upload": {
+    en: "The file {name}, which is not approved.",
+    de: "Die Datei {name}, die nicht freigegeben ist.",
+  },
+  "erasure.deletes_answers": {
+    en: {
+      one: "Among these, {count} approved answer that members get.",
+      other: "Among these, {count} approved answers that members get.",
+    },
+    de: {
+      one: "Darunter {count} angenommene Antwort, die Mitglieder erhalten.",
+      other: "Darunter {count} angenommene Antworten, die Mitglieder erhalten.",
+    },
+  },
   "erasure.deletes_datasets": {
     en: "The training data {names}. The examples of others stay for the next training.",
     de: "Die Trainingsdaten {names}. Die Beispiele der anderen bleiben für das nächste Training.",
@@ -110,9 +132,8 @@ export default {
     de: "Zwischenstände der Trainings, die daraus gelernt haben: {names}.",
   },
   "erasure.remains_submissions": {
-    en: "Submissions of others that repeat a question or replace a document of the person, by number: {names}.",
-    de:
-      "Beiträge anderer, die eine Frage der Person wiederholen oder ihr Dokument ersetzen, nach Nummer: " + "{names}.",
+    en: "Submissions of others that repeat a question or replace a document of the person: {names}.",
+    de: "Beiträge anderer, die eine Frage der Person wiederholen oder ihr Dokument ersetzen: {names}.",
   },
   "erasure.remains_entries": {
     en: {
@@ -176,6 +197,14 @@ export default {
   "failure.overtaken_erasure_begun": {
     en: "An organizer has begun the erasure already.",
     de: "Das Orga-Team hat schon mit dem Löschen begonnen.",
+  },
+  "failure.overtaken_plan_changed": {
+    en: "The list has changed, so nothing was erased. Read it again, and confirm it.",
+    de: "Die Liste hat sich geändert, deshalb wurde nichts gelöscht. Lies sie noch einmal und bestätige sie.",
+  },
+  "failure.overtaken_erasure_taken_back": {
+    en: "The person has taken the request back, so nothing was erased.",
+    de: "Die Person hat die Anfrage zurückgenommen, deshalb wurde nichts gelöscht.",
   },
   "failure.erasure_waits": {
     en: "A training or a vote must end before this person can be erased.",

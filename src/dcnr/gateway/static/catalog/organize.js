@@ -33,6 +33,19 @@ export default {
   "people.confirm": { en: "Confirm", de: "Bestätigen" },
   "people.confirm_several": { en: "Confirm several", de: "Mehrere bestätigen" },
   "people.confirm_chosen": { en: "Confirm {count}", de: "{count} bestätigen" },
+  "people.confirmed": { en: "Confirmed: {names}.", de: "Bestätigt: {names}." },
+  "people.unconfirmed": { en: "Not confirmed any more: {names}.", de: "Nicht mehr bestätigt: {names}." },
+  "people.overtaken": {
+    en: "Not changed, because another decision came first: {names}.",
+    de: "Nicht geändert, weil eine andere Entscheidung zuvorkam: {names}.",
+  },
+  "people.undo": { en: "Undo", de: "Rückgängig" },
+  "people.unconfirm": { en: "Unconfirm", de: "Zurückstufen" },
+  "people.unconfirm_title": { en: "Take back the confirmation of {name}?", de: "Bestätigung von {name} zurücknehmen?" },
+  "people.unconfirm_help": {
+    en: "The person waits like a newcomer again. Neither the person nor the person's computers can read anything more.",
+    de: "Die Person wartet dann wieder auf die Bestätigung. Weder sie noch ihre Rechner können noch etwas lesen.",
+  },
   "people.untick": {
     en: "Untick everybody whom you do not know.",
     de: "Nimm den Haken bei allen heraus, die du nicht kennst.",
@@ -76,11 +89,12 @@ export default {
   "people.remove_title": { en: "Remove {name}?", de: "{name} entfernen?" },
   "people.remove_help": {
     en:
-      "The link stops working, and the person's computers can read nothing more. The name and the submissions stay " +
-      "until the person is erased.",
+      "The link stops working, and the person's computers can read nothing more. What waits for review leaves the " +
+      "queue. The name, approved answers and documents stay until the person is erased.",
     de:
-      "Der Link gilt dann nicht mehr, und die Rechner der Person können nichts mehr lesen. Name und Beiträge " +
-      "bleiben, bis die Daten der Person gelöscht werden.",
+      "Der Link gilt dann nicht mehr, und die Rechner der Person können nichts mehr lesen. Ungeprüfte Beiträge " +
+      "verlassen die Warteschlange. Name, angenommene Antworten und Dokumente bleiben, bis die Daten der Person " +
+      "gelöscht werden.",
   },
 
   "links.title": { en: "Join links", de: "Beitrittslinks" },
@@ -142,6 +156,10 @@ export default {
   "changes.erased": { en: "(erased)", de: "(gelöscht)" },
   "changes.add": { en: "{by} added {name}.", de: "{by} hat {name} aufgenommen." },
   "changes.confirm": { en: "{by} confirmed {name}.", de: "{by} hat {name} bestätigt." },
+  "changes.unconfirm": {
+    en: "{by} took back the confirmation of {name}.",
+    de: "{by} hat die Bestätigung von {name} zurückgenommen.",
+  },
   "changes.renew": { en: "{by} made a new link for {name}.", de: "{by} hat einen neuen Link für {name} erstellt." },
   "changes.remove": { en: "{by} removed {name}.", de: "{by} hat {name} entfernt." },
   "changes.appoint": { en: "{by} made {name} an organizer.", de: "{by} hat {name} ins Orga-Team aufgenommen." },
@@ -170,6 +188,10 @@ export default {
   "failure.overtaken_lending_ended": {
     en: "This command has ended meanwhile. Get a new one.",
     de: "Dieser Befehl gilt inzwischen nicht mehr. Hol dir einen neuen.",
+  },
+  "failure.overtaken_needed_again": {
+    en: "This is needed again, or has changed, so nothing was deleted.",
+    de: "Das wird wieder gebraucht oder hat sich geändert, deshalb wurde nichts gelöscht.",
   },
   "failure.not_an_organizer": {
     en: "This is for organizers. Ask one of them.",

@@ -11,6 +11,7 @@ import { useLoaded } from "./organize/parts.js";
 const SENTENCES = {
   add: "changes.add",
   confirm: "changes.confirm",
+  unconfirm: "changes.unconfirm",
   renew: "changes.renew",
   remove: "changes.remove",
   erase: "changes.erase",

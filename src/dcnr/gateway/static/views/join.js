@@ -1,9 +1,10 @@
 // The page of a join link, and that of people whom nobody has confirmed yet.
 
+import { useWrite } from "../actions.js";
 import { CommunityHeader } from "../app.js";
 import { storage } from "../drafts.js";
 import { Failure } from "../failures.js";
-import { ask, key, linkTarget, useAction } from "../live.js";
+import { ask, key, linkTarget } from "../live.js";
 import { Card, Empty } from "../parts.js";
 import { newNonce } from "../secret-link.js";
 import { abortAfter } from "../signals.js";
@@ -37,10 +38,10 @@ export function JoinPage({ secret, onKey }) {
     onKey();
   }
   // Without a name, it only checks the link.
-  const [join, { busy, error }] = useAction(async (name) => {
+  const [join, { busy, error }] = useWrite(async (write, name) => {
     if (await hasKey()) return enter();
     const body = { secret, name, nonce: storage.getText(NONCE) ?? "" };
-    const reply = await (await ask("api/v1/join", { body, keyless: true })).json();
+    const reply = await write("api/v1/join", { body, keyless: true, once: true });
     if (!reply.key) return setAdmits(true);
     key.set(reply.key);
     storage.setText(NONCE);

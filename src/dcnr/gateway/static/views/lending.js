@@ -1,8 +1,9 @@
 // Lending a computer: the command that joins as a member's own machine, her machines, and those proposed to her.
 
+import { useWrite } from "../actions.js";
 import { Confirm } from "../dialogs.js";
 import { Failure } from "../failures.js";
-import { send, useAction } from "../live.js";
+import { send } from "../live.js";
 import { copy } from "../markdown.js";
 import { reportProposals } from "../navigation.js";
 import { Asked, Card } from "../parts.js";
@@ -54,8 +55,8 @@ function Command({ commands }) {
 
 function Lend({ me }) {
   const [commands, setCommands] = useState(null);
-  const [show, { busy, error }] = useAction(async () => {
-    setCommands((await send("api/v1/me/machines/lend", { nonce: newNonce(), url: linkAddress(me) })).commands);
+  const [show, { busy, error }] = useWrite(async (write) => {
+    setCommands((await write("api/v1/me/machines/lend", { nonce: newNonce(), url: linkAddress(me) })).commands);
   });
   return html`
     <${Card}>
@@ -71,11 +72,9 @@ function Lend({ me }) {
 
 function Machines({ machines, reload }) {
   const [leaving, setLeaving] = useState(null);
-  async function decide({ machine }, own) {
-    await send("api/v1/me/machines/decide", { machine, own });
-    await reload();
-  }
-  const [answer, { busy, error }] = useAction(decide);
+  const decide = (write, { machine, seen }, own) =>
+    write("api/v1/me/machines/decide", { machine, seen, own }).finally(reload);
+  const [answer, { busy, error }] = useWrite(decide);
   const proposal = (one) => html`
     <${Machine} key=${one.machine} machine=${one}>
       <button disabled=${busy} onClick=${() => answer(one, true)}>${t("lending.accept")}</button>
@@ -87,12 +86,12 @@ function Machines({ machines, reload }) {
     <//>`;
   const [proposed, owned] = [machines.filter(({ owner }) => !owner), machines.filter(({ owner }) => owner)];
   return html`
+    <${Failure} error=${error} />
     ${
       proposed.length > 0 &&
       html`
         <${Card} title=${t("lending.proposed")}>
           <p class="muted">${t("lending.proposed_help")}</p>
-          <${Failure} error=${error} />
           <ul>${proposed.map(proposal)}</ul>
         <//>`
     }
@@ -103,7 +102,7 @@ function Machines({ machines, reload }) {
         <${Confirm}
           title=${t("lending.give_up_title", leaving)}
           action=${t("lending.give_up")}
-          onConfirm=${() => decide(leaving, false)}
+          onConfirm=${(write) => decide(write, leaving, false)}
           onClose=${() => setLeaving(null)}
         >
           <p>${t("lending.give_up_help")}</p>

@@ -1,10 +1,11 @@
 // Lets members download what the community has stored about them, and ask the organizers to erase it.
 
+import { useWrite } from "../actions.js";
 import { Failure } from "../failures.js";
 import { send, useAction } from "../live.js";
 import { Card } from "../parts.js";
 import { t } from "../texts.js";
-import { html, useEffect, useState } from "../vendor/htm-preact.js";
+import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
 
 async function download() {
   let { after, ...data } = await send("api/v1/me/data");
@@ -20,11 +21,17 @@ async function download() {
 
 function Erasure({ me }) {
   const [stage, setStage] = useState(me.erasure);
-  const [request, { busy, error }] = useAction(async (requested) => {
-    setStage((await send("api/v1/me/erasure", { requested })).erasure);
+  const hasChosen = useRef(false);
+  const [request, { busy, error }] = useWrite(async (write, requested) => {
+    const { erasure } = await write("api/v1/me/erasure", { requested });
+    hasChosen.current = true;
+    setStage(erasure);
   });
-  // The profile is from the time at which the page was loaded.
-  const [refresh] = useAction(async () => setStage((await send("api/v1/me")).erasure));
+  // The profile may be some seconds old, and the reply to a request is newer than this one.
+  const [refresh] = useAction(async () => {
+    const { erasure } = await send("api/v1/me");
+    if (!hasChosen.current) setStage(erasure);
+  });
   useEffect(() => void refresh(), []);
   const requested = t(me.organizer ? "own_data.requested_by_organizer" : "own_data.requested");
   return html`

@@ -1,7 +1,7 @@
 // Which machines read a person's questions, and her switch that opens them to the machines of all members.
 
+import { useWrite } from "../actions.js";
 import { Failure } from "../failures.js";
-import { send, useAction } from "../live.js";
 import { Waits } from "../standbys.js";
 import { t } from "../texts.js";
 import { html } from "../vendor/htm-preact.js";
@@ -20,8 +20,8 @@ export const readersText = (me, serving) =>
 
 // `onChange` is called when the server has stored the person's choice.
 export function OpenQuestions({ me, onChange }) {
-  const [open, { busy, error }] = useAction(async ({ target: { checked } }) => {
-    me.opened_questions = (await send("api/v1/me/questions", { opened: checked })).opened_questions;
+  const [open, { busy, error }] = useWrite(async (write, { target: { checked } }) => {
+    me.opened_questions = (await write("api/v1/me/questions", { opened: checked })).opened_questions;
     onChange();
   });
   if (me.charter_audience !== "trusted" || !me.community) return null;

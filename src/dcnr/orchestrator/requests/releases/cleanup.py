@@ -21,6 +21,7 @@ from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.datasets import shard_keys, stored_datasets
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.orchestrator.phase import Phase
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.releases.deletion import ReleaseDeletion, weight_keys
 from dcnr.orchestrator.requests.releases.unneeded import (
@@ -33,6 +34,7 @@ from dcnr.orchestrator.requests.releases.unneeded import (
     Item,
     Unneeded,
 )
+from dcnr.people.actions import Overtaken, outcome_of
 from dcnr.people.votes import Votes
 from dcnr.protocol import messages as m
 from dcnr.session.log import objects_prefix, record_key
@@ -69,7 +71,10 @@ class Cleanup:
 
     async def answer(self, message: m.CleanupRequest) -> dict[str, Any]:
         if isinstance(message, m.CleanUp):
-            return {"deleted": await self._clean_up(frozenset(message.items))}
+            deleted = await self._clean_up(frozenset(message.items))
+            kept = [id for id in message.items if id not in deleted and await self._is_stored(id)]
+            undone = outcome_of(Overtaken(by="needed_again") if kept else None)
+            return {"deleted": deleted, "kept": kept} | ({"outcome": "done"} if deleted else undone)
         plan = await self._plan(lambda item: message.unreleased or item.reason != UNRELEASED)
         optional = replace(plan.unneeded, is_chosen=lambda item: True).items()
         return {
@@ -174,6 +179,20 @@ class Cleanup:
             if item.kind in (DATASET, RELEASE) and await self._delete(plan, item):
                 deleted.append(item.id)
         return deleted
+
+    async def _is_stored(self, id: str) -> bool:
+        """Whether the store may still have an item that a cleanup has not deleted."""
+        kind, _, rest = id.partition(":")
+        subject = rest.partition(":")[0]
+        if kind == SESSION:
+            owner = self.sessions.owners.get(SessionId(subject))
+            return owner is not None and owner.phase is not Phase.DELETED
+        if kind == DATASET:
+            return subject in (await stored_datasets(self.effects))[0]
+        if kind == RELEASE:
+            return subject in self.releases.readable
+        plan = await self._plan(lambda item: item.kind == kind)
+        return any(item.kind == kind for item in plan.objects)
 
     async def _delete(self, plan: _Plan, item: Item) -> bool:
         """Deletes an item as its own command does, unless it has become needed. Returns whether it is deleted."""

@@ -7,7 +7,7 @@ import { Card } from "../../parts.js";
 import { t } from "../../texts.js";
 import { html, useState } from "../../vendor/htm-preact.js";
 import { bytes } from "../../words.js";
-import { organize } from "./parts.js";
+import { decide, organize } from "./parts.js";
 
 const KINDS = {
   session: "cleanup.session",
@@ -65,13 +65,14 @@ export function Cleanup({ onFreed }) {
     setOutcome([]);
     setPlan({ ...(await organize(`cleanup?unreleased=${Number(withUnreleased)}`)), withUnreleased });
   });
-  async function remove() {
-    const { deleted } = await organize("cleanup/delete", { items: plan.items.map(({ id }) => ({ id })) });
-    const gone = plan.items.filter(({ id }) => deleted.includes(id));
+  async function remove(write) {
+    const items = plan.items.map(({ id }) => ({ id }));
+    const { kept } = await decide(write, "cleanup/delete", { items });
+    const gone = plan.items.filter(({ id }) => !kept.includes(id));
     setOutcome([
       t("cleanup.deleted", { size: total(gone) }),
       gone.some(({ kind }) => kind === "release") && t("cleanup.delayed"),
-      gone.length < plan.items.length && t("cleanup.kept"),
+      kept.length > 0 && t("cleanup.kept"),
     ]);
     onFreed();
   }

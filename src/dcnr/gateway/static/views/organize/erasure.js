@@ -1,5 +1,6 @@
 // The organizers' section for erasure: members' requests, the plan of an erasure, and what remains after it.
 
+import { useWrite } from "../../actions.js";
 import { Dialog } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
 import { useAction } from "../../live.js";
@@ -8,7 +9,7 @@ import { Corrections } from "../../submissions.js";
 import { t } from "../../texts.js";
 import { html, useState } from "../../vendor/htm-preact.js";
 import { dayAndTime } from "../../words.js";
-import { organize, useLoaded } from "./parts.js";
+import { decide, organize, useLoaded } from "./parts.js";
 
 const PEOPLE_AT_ONCE = 20;
 const OBSTACLES = {
@@ -46,16 +47,23 @@ const Returning = ({ plan }) =>
 
 function Remains({ plan }) {
   const always = [t("erasure.remains_backups"), t("erasure.remains_others"), t("erasure.remains_anonymous")];
-  return html`<${Lines} title=${t("erasure.remains")} lines=${[...described(REMAINS, plan.remains), ...always]} />`;
+  const submissions = plan.remains.submissions?.map((number) => `“${plan.subjects[number]}” (${number})`);
+  const remains = { ...plan.remains, ...(submissions && { submissions }) };
+  return html`<${Lines} title=${t("erasure.remains")} lines=${[...described(REMAINS, remains), ...always]} />`;
 }
 
 const bringIntoView = (element) => element?.scrollIntoView({ block: "nearest" });
 
+function documentKey({ earlier, staying }, id) {
+  if (earlier.includes(id)) return "erasure.deletes_earlier";
+  return staying.includes(id) ? "erasure.deletes_version" : "erasure.deletes_document";
+}
+
 function Plan({ plan, onErased, onChanged, onClose }) {
-  const [erase, { busy, error }] = useAction(async () => {
+  const [erase, { busy, error }] = useWrite(async (write) => {
     const confirmed = Object.keys({ ...plan.documents, ...plan.datasets });
     try {
-      await onErased(await organize("erasure", { person: plan.person, confirmed }));
+      await onErased(await decide(write, "erasure", { person: plan.person, confirmed, seen: plan.seen }));
     } catch (refusal) {
       await onChanged(plan).catch(() => {}); // The first error says more.
       throw refusal;
@@ -66,12 +74,14 @@ function Plan({ plan, onErased, onChanged, onClose }) {
   const deleted = [
     t("erasure.deletes_name"),
     ...(plan.submissions ? [t("erasure.deletes_submissions", { count: plan.submissions })] : []),
-    ...Object.values(plan.documents).map((name) => t("erasure.deletes_document", { name })),
+    ...(plan.answers ? [t("erasure.deletes_answers", { count: plan.answers })] : []),
+    ...Object.entries(plan.documents).map(([id, name]) => t(documentKey(plan, id), { name })),
+    ...plan.uploads.map((name) => t("erasure.deletes_upload", { name })),
     ...(datasets ? [t("erasure.deletes_datasets", { names: datasets })] : []),
   ];
   const buttons = html`
     <button class="quiet" onClick=${onClose}>${t("common.cancel")}</button>
-    <button disabled=${busy || obstacles.length > 0} onClick=${erase}>${t("erasure.confirm")}</button>`;
+    <button disabled=${busy || obstacles.length > 0} onClick=${() => erase()}>${t("erasure.confirm")}</button>`;
   // A failure comes first, so that a long plan cannot hide that it has changed.
   return html`
     <${Dialog} title=${t("erasure.ask", plan)} buttons=${buttons} onClose=${onClose}>
@@ -137,8 +147,12 @@ function View() {
   const [answer, reload] = useLoaded(() => organize("erasure"));
   const [plan, setPlan] = useState(null);
   const [erased, setErased] = useState(null);
-  const loadPlan = async ({ person }) => setPlan(await organize("erasure/plan", { person }));
-  const [choose, { busy, error }] = useAction(loadPlan);
+  const planOf = ({ person }) => organize("erasure/plan", { person });
+  const [choose, { busy, error }] = useAction(async (person) => setPlan(await planOf(person)));
+  async function onChanged(shown) {
+    const [changed] = await Promise.all([planOf(shown), reload()]);
+    setPlan((open) => (open === shown ? changed : open)); // Its dialog may have been closed.
+  }
   async function onErased(reply) {
     await reload();
     setPlan(null);
@@ -149,7 +163,7 @@ function View() {
     <${Asked} answer=${answer}>
       ${({ people }) => html`<${Lists} people=${people} busy=${busy} onChoose=${choose} />`}
     <//>
-    ${plan && html`<${Plan} plan=${plan} onErased=${onErased} onChanged=${loadPlan} onClose=${() => setPlan(null)} />`}
+    ${plan && html`<${Plan} plan=${plan} onErased=${onErased} onChanged=${onChanged} onClose=${() => setPlan(null)} />`}
     ${erased && html`<${Erased} plan=${erased} onClose=${() => setErased(null)} />`}`;
 }
 

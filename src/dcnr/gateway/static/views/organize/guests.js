@@ -1,13 +1,13 @@
 // The organizers' list of guests' machines, each of which they can propose to a member.
 
+import { useWrite } from "../../actions.js";
 import { Dialog } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
-import { useAction } from "../../live.js";
 import { Asked, Card, Search, useSome } from "../../parts.js";
 import { t } from "../../texts.js";
 import { html, useState } from "../../vendor/htm-preact.js";
 import { Machine } from "../lending.js";
-import { organize, useLoaded } from "./parts.js";
+import { decide, organize, useLoaded } from "./parts.js";
 
 const AT_ONCE = 8;
 
@@ -27,11 +27,10 @@ function Members({ people, busy, onChosen }) {
     ${more}`;
 }
 
-function Proposal({ machine, onProposed, onClose }) {
+function Proposal({ machine, reload, onClose }) {
   const [answer] = useLoaded(() => organize("people"));
-  const [propose, { busy, error }] = useAction(async (name) => {
-    await organize("guests/propose", { machine: machine.machine, name });
-    await onProposed();
+  const [propose, { busy, error }] = useWrite(async (write, name) => {
+    await decide(write, "guests/propose", { machine: machine.machine, name, seen: machine.seen }).finally(reload);
     onClose();
   });
   const cancel = html`<button class="quiet" onClick=${onClose}>${t("common.cancel")}</button>`;
@@ -60,6 +59,6 @@ export function Guests() {
       <${Failure} error=${error} />
       <ul>${shown.map(entry)}</ul>
       ${more}
-      ${proposing && html`<${Proposal} machine=${proposing} onProposed=${reload} onClose=${() => setProposing()} />`}
+      ${proposing && html`<${Proposal} machine=${proposing} reload=${reload} onClose=${() => setProposing()} />`}
     <//>`;
 }

@@ -7,7 +7,7 @@ import { linkAddress, newNonce, SecretLink } from "../../secret-link.js";
 import { t } from "../../texts.js";
 import { html, useRef, useState } from "../../vendor/htm-preact.js";
 import { dayAndTime } from "../../words.js";
-import { organize } from "./parts.js";
+import { decide } from "./parts.js";
 
 const [USES, USES_MOST] = [50, 1000];
 const [DAYS, DAYS_MOST] = [7, 365];
@@ -27,13 +27,16 @@ export function NewLink({ title, reply: { links, qr_code }, onClose, children })
 }
 
 function Creation({ me, onCreated, onClose }) {
-  const [nonce] = useState(newNonce);
+  const [nonce, setNonce] = useState(newNonce);
   const [uses, days] = [useRef(), useRef()];
   const [valid, setValid] = useState(true);
-  const check = () => setValid(uses.current.checkValidity() && days.current.checkValidity());
-  async function create() {
+  function check() {
+    setNonce(newNonce()); // With the old one, a lost reply would bring back the link with the old limits.
+    setValid(uses.current.checkValidity() && days.current.checkValidity());
+  }
+  async function create(write) {
     const limits = { uses: uses.current.valueAsNumber, days: days.current.valueAsNumber };
-    await onCreated(await organize("links", { ...limits, nonce, url: linkAddress(me) }));
+    await onCreated(await decide(write, "links", { ...limits, nonce, url: linkAddress(me) }));
   }
   const field = (ref, label, initial, most) => html`
     <label class="field">
@@ -54,14 +57,14 @@ function Creation({ me, onCreated, onClose }) {
     <//>`;
 }
 
-function Revocation({ link, people, onRevoked, onClose }) {
+// It shows the `people` of the moment at which it was opened, which the link's `seen` stands for.
+function Revocation({ link, people, reload, onClose }) {
   const joined = people.filter((person) => person.link === link.link && !person.organizer);
   const newcomers = joined.filter(({ unconfirmed }) => unconfirmed);
   const [whom, setWhom] = useState("nobody");
-  async function revoke() {
-    await organize("links/revoke", { link: link.link, unconfirmed: whom === "unconfirmed", people: whom === "people" });
-    await onRevoked();
-  }
+  const removal = { unconfirmed: whom === "unconfirmed", people: whom === "people" };
+  const revoke = (write) =>
+    decide(write, "links/revoke", { link: link.link, seen: link.seen, ...removal }).finally(reload);
   const choice = (value, text, affected = []) => html`
     <label class="check">
       <input type="radio" name="whom" checked=${whom === value} onChange=${() => setWhom(value)} />
@@ -108,7 +111,7 @@ export function JoinLinks({ me, links, people, nowUnixS, reload }) {
               ${
                 (!link.revoked || hasPeople(link)) &&
                 html`
-                  <button class="quiet" onClick=${() => setRevoking(link)}>
+                  <button class="quiet" onClick=${() => setRevoking({ link, people })}>
                     ${link.revoked ? t("links.remove_people") : t("links.revoke")}
                   </button>`
               }
@@ -124,9 +127,6 @@ export function JoinLinks({ me, links, people, nowUnixS, reload }) {
             ${t("links.created_help")}
           <//>`
       }
-      ${
-        revoking &&
-        html`<${Revocation} link=${revoking} people=${people} onRevoked=${reload} onClose=${() => setRevoking(null)} />`
-      }
+      ${revoking && html`<${Revocation} ...${revoking} reload=${reload} onClose=${() => setRevoking(null)} />`}
     <//>`;
 }

@@ -7,6 +7,9 @@ import { useRef, useState } from "../../vendor/htm-preact.js";
 // a standby says at once why it cannot decide.
 export const organize = async (path, body) => (await ask(`api/v1/organize/${path}`, { body })).json();
 
+// Like `organize`, for a change through the `write` of `useWrite`.
+export const decide = (write, path, body) => write(`api/v1/organize/${path}`, body, { once: true });
+
 // Polls what `load` returns, and at once when `inputs` change. Returns `{ data }` or `{ error }` for `Asked`, and a
 // function that loads it at once.
 export function useLoaded(load, inputs = []) {
