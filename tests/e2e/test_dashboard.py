@@ -90,7 +90,10 @@ async def test_a_volunteer_sees_pauses_and_changes_their_machine(processes, tmp_
         await page.get_by_role("button", name="Resume").click()
         await page.get_by_label("Hours").fill("someday")
         await page.get_by_role("button", name="Apply").click()
-        await shows(page, "Nothing was changed.", "found 'someday'")
+        await shows(page, "Nothing was changed. Hours takes days", "found 'someday'")
+        await page.wait_for_function(
+            "() => document.querySelector('[role=alert]').getBoundingClientRect().bottom <= innerHeight + 1"
+        )
         await page.get_by_label("Hours").fill(time.strftime("%a", time.localtime(time.time() + 3 * 86400)))
         await page.get_by_label("Memory").fill("0.5 GiB")
         await page.get_by_label("Only on mains power").uncheck()

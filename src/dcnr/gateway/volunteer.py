@@ -21,11 +21,13 @@ from dcnr.gateway.static_files import StaticFiles
 
 
 class VolunteerPNode(LiveState, Protocol):
-    """The PNode that a volunteer's dashboard shows and controls. Both methods may raise :class:`~dcnr.errors.DCNRError`."""
+    """The PNode that a volunteer's dashboard shows and controls. Both methods return the outcome of the action, and may
+    raise :class:`~dcnr.errors.DCNRError`."""
 
-    async def pause(self, on: bool) -> None: ...
+    async def pause(self, on: bool) -> dict[str, Any]: ...
 
-    async def limit(self, changes: Mapping[str, Any], threads: int | None) -> None: ...
+    async def limit(self, changes: Mapping[str, Any], threads: int | None, seen: Mapping[str, Any]) -> dict[str, Any]:
+        """``seen`` has the values that the page showed for the changed limits."""
 
 
 def application(machine: VolunteerPNode) -> Starlette:
@@ -39,14 +41,15 @@ def application(machine: VolunteerPNode) -> Starlette:
             settings = None
         match settings:
             case {"paused": bool(on)}:
-                await machine.pause(on)
+                outcome = await machine.pause(on)
             case {"memory_bytes": int(memory_bytes), "threads": int(threads)}:
-                await machine.limit({"memory": str(memory_bytes)}, int(threads))
+                outcome = await machine.limit({"memory": str(memory_bytes)}, int(threads), {})
             case {"limits": dict(limits)} if isinstance(threads := settings.get("threads"), int | None):
-                await machine.limit(limits, threads)
+                seen = settings.get("seen")
+                outcome = await machine.limit(limits, threads, seen if isinstance(seen, dict) else {})
             case _:
                 raise UsageError('expected {"paused": true or false}, or {"limits": {"cpu": "50%", ...}, "threads": N}')
-        return JSONResponse({})
+        return JSONResponse(outcome)
 
     routes = [
         *StaticFiles("volunteer.html").routes(),

@@ -17,6 +17,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Unavailable, UsageError
 from dcnr.installation import pip_command, torch_command
 from dcnr.membership.names import invented
+from dcnr.people.actions import Decision, Overtaken, outcome_of
 from dcnr.platform.durable import remove
 from dcnr.pnode.activity import Activity, member_sentence, sentence, trust
 from dcnr.protocol import messages as m
@@ -249,23 +250,42 @@ class VolunteerDashboard:
             "paused": self._paused.exists(),
         }
 
-    async def pause(self, on: bool) -> None:
+    async def pause(self, on: bool) -> dict[str, Any]:
         try:
+            if await asyncio.to_thread(self._paused.exists) == on:
+                return outcome_of(None)
             await asyncio.to_thread(self._paused.touch if on else lambda: remove(self._paused))
         except OSError as error:
             raise Unavailable(f"{self._paused} cannot be changed: {error.strerror}") from error
+        return outcome_of({"paused": on})
 
-    async def limit(self, changes: Mapping[str, Any], threads: int | None) -> None:
+    async def limit(self, changes: Mapping[str, Any], threads: int | None, seen: Mapping[str, Any]) -> dict[str, Any]:
         """Saves changed limits, which the PNode then applies. Another number of threads needs a restart: it is part of the numeric class."""
         before = self._offered().threads
         if threads is not None and not 1 <= threads <= (cores := max(os.cpu_count() or 1, before)):
-            raise UsageError(f"threads: found {threads}, expected 1 to {cores}")
+            raise UsageError(f"threads: found {threads}, expected 1 to {cores}", argument="threads")
         if unknown := sorted(changes.keys() - settings.LIMIT_NAMES):
             raise UsageError(f"found the limit {unknown[0]!r:.40}, expected {', '.join(settings.LIMIT_NAMES)}")
+        for name, value in changes.items():
+            try:
+                settings.check_change(name, value, name)
+            except UsageError as error:
+                raise UsageError(str(error), argument=name) from error
         try:
-            await asyncio.to_thread(lambda: settings.change(self._home, settings.load(self._home), changes))
+            decision = await asyncio.to_thread(self._save, changes, seen)
         except OSError as error:
             raise Unavailable(f"the limits cannot be saved in {self._home}: {error.strerror}") from error
-        if threads not in (None, before):
+        if threads not in (None, before) and not isinstance(decision, Overtaken):
+            decision = {"threads": threads}
             self._page.requested = threads
             self._end("its volunteer has changed its threads")
+        return outcome_of(decision)
+
+    def _save(self, changes: Mapping[str, Any], seen: Mapping[str, Any]) -> Decision:
+        """Saves changes of limits, unless one of them would overwrite a value that the volunteer has not ``seen``."""
+        present = settings.load(self._home)
+        wanted = settings.merged(present, changes)
+        differing = [name for name in changes if wanted.get(name) != present.get(name)]
+        if any(name in seen and seen[name] != present.get(name) for name in differing):
+            return Overtaken(by="limit_changed")
+        return settings.change(self._home, present, changes) if differing else None

@@ -117,17 +117,21 @@ LIMIT_NAMES = (*PARSERS, *SWITCHES)
 
 def parse_limits(settings: Mapping[str, Any]) -> VolunteerLimits:
     """Parses the limits among the settings. Raises :class:`UsageError`."""
-    limits: dict[str, Any] = {}
-    for name in (name for name in LIMIT_NAMES if name in settings):
-        value, option = settings[name], f"--{name.replace('_', '-')}"
-        if name in SWITCHES and isinstance(value, bool):
-            limits[name] = value
-        elif name in PARSERS and isinstance(value, str) and len(value) <= _CHARACTERS_MOST:
-            limits[name] = PARSERS[name](value.strip(), option)
-        else:
-            expected = "true or false" if name in SWITCHES else f"a text of up to {_CHARACTERS_MOST} characters"
-            raise UsageError(f"{option}: found {value!r:.40}, expected {expected}")
-    return VolunteerLimits(**limits)
+    named = (name for name in LIMIT_NAMES if name in settings)
+    return VolunteerLimits(**{name: _parse(name, settings[name], _option(name)) for name in named})
+
+
+def _option(name: str) -> str:
+    return f"--{name.replace('_', '-')}"
+
+
+def _parse(name: str, value: Any, subject: str) -> Any:
+    if name in SWITCHES and isinstance(value, bool):
+        return value
+    if name in PARSERS and isinstance(value, str) and len(value) <= _CHARACTERS_MOST:
+        return PARSERS[name](value.strip(), subject)
+    expected = "true or false" if name in SWITCHES else f"a text of up to {_CHARACTERS_MOST} characters"
+    raise UsageError(f"{subject}: found {value!r:.40}, expected {expected}")
 
 
 def load(home: Path, forget: Collection[str] = ()) -> dict[str, Any]:
@@ -154,17 +158,24 @@ def merged(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str,
     return {name: value for name, value in chosen.items() if name not in removed and (value or name in SWITCHES)}
 
 
-def change(home: Path, settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Saves and returns the settings with the volunteer's changes of limits. Raises :class:`UsageError` and ``OSError``."""
+def check_change(name: str, value: Any, subject: str) -> None:
+    """Raises :class:`UsageError`, whose message begins with ``subject``, unless this machine can have a new value for a limit."""
     import psutil
 
-    chosen, total_bytes = merged(settings, changes), psutil.virtual_memory().total
-    if "memory" in changes and (memory_bytes := parse_limits(chosen).memory) is not None:
-        if memory_bytes > total_bytes:
-            raise UsageError(f"--memory {changes['memory']}: this machine has only {mb(total_bytes)}")
-        if memory_bytes < _MEMORY_LEAST:
-            raise UsageError(f"--memory {changes['memory']} is less than 1MiB: expected a unit, as in 4GiB")
-    save(home, chosen)
+    if name not in merged({}, {name: value}):
+        return
+    parsed = _parse(name, value, subject)
+    if name == "memory" and parsed > (total_bytes := psutil.virtual_memory().total):
+        raise UsageError(f"{subject} {value}: this machine has only {mb(total_bytes)}")
+    if name == "memory" and parsed < _MEMORY_LEAST:
+        raise UsageError(f"{subject} {value} is less than 1MiB: expected a unit, as in 4GiB")
+
+
+def change(home: Path, settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
+    """Saves and returns the settings with the volunteer's changes of limits. Raises :class:`UsageError` and ``OSError``."""
+    for name in (name for name in LIMIT_NAMES if name in changes):
+        check_change(name, changes[name], _option(name))
+    save(home, chosen := merged(settings, changes))
     return chosen
 
 

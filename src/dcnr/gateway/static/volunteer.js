@@ -1,8 +1,10 @@
 // The volunteer's dashboard, of `dcnr join --http`: what this machine does, and what its volunteer lets it do.
 
-import { ask, useLive } from "./live.js";
+import { useWrite } from "./actions.js";
+import { explanation } from "./failures.js";
+import { useLive } from "./live.js";
 import { Banner, Card, Empty, Facts, Header } from "./parts.js";
-import { html, render, useState } from "./vendor/htm-preact.js";
+import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { bytes, count, duration, flop, moment, sentence } from "./words.js";
 
 const SWITCHES = [
@@ -23,22 +25,52 @@ const textFields = (state) => [
   ["hours", "Hours", "such as mon-fri 18-8; sat-sun", "all"],
 ];
 
-function Limits({ state, fixed, change, onRestart }) {
+const saveSettings = (write, body) => write("api/v1/settings", body, { once: true });
+
+// The message of a refused limit begins with its name, the error's `param`. The page calls it by its `titles`.
+function Refusal({ error, titles = {} }) {
+  if (!error) return null;
+  const title = titles[error.param];
+  const message = title ? error.message.replace(error.param, title) : error.message;
+  return html`
+    <div role="alert">
+      <${Banner} tone="bad" title=${error.status ? "Nothing was changed." : ""}>
+        ${error.status ? sentence(message) : explanation(error)}
+      <//>
+    </div>`;
+}
+
+function Limits({ state, fixed, onRestart }) {
   // Only the fields that the volunteer has edited are sent, so that the others follow `dcnr limits`.
   const [edited, setEdited] = useState({});
   const [sent, setSent] = useState(null);
+  const seen = useRef({}); // What each edited field showed before.
+  const refusal = useRef();
   const current = { ...state.limits, threads: state.threads };
-  const shown = { ...current, ...(sent?.before === JSON.stringify(current) && sent.edited), ...edited };
-  const edit = (name, value) => setEdited({ ...edited, [name]: value });
+  const saved = { ...current, ...(sent?.before === JSON.stringify(current) && sent.edited) };
+  const shown = { ...saved, ...edited };
+  function edit(name, value) {
+    // Directly after saving, the state still has the value before hers.
+    if (!(name in edited) && saved[name] === current[name]) seen.current[name] = current[name] ?? null;
+    setEdited({ ...edited, [name]: value });
+  }
+  const [save, { busy, error }] = useWrite(async (write) => {
+    const { threads = state.threads, ...limits } = edited;
+    await saveSettings(write, { limits, threads: Number(threads), seen: seen.current }).catch((thrown) => {
+      if (thrown.reply) seen.current = {}; // She has been told, so the next attempt overwrites.
+      throw thrown;
+    });
+    seen.current = {};
+    setSent({ edited: edited, before: JSON.stringify(current) });
+    setEdited((newer) => Object.fromEntries(Object.entries(newer).filter(([name, value]) => value !== edited[name])));
+    if (Number(threads) !== state.threads) onRestart();
+  });
+  useEffect(() => void (error && refusal.current.scrollIntoView({ block: "nearest" })), [error]);
   function submit(event) {
     event.preventDefault();
-    const { threads = state.threads, ...limits } = edited;
-    change({ limits, threads: Number(threads) }, () => {
-      setSent({ edited, before: JSON.stringify(current) });
-      setEdited({});
-      if (Number(threads) !== state.threads) onRestart();
-    });
+    save();
   }
+  const titles = { ...Object.fromEntries(textFields(state)), threads: "Threads" };
   return html`
     <${Card} title="What you offer">
       <form class="limits" onSubmit=${submit}>
@@ -49,6 +81,7 @@ function Limits({ state, fixed, change, onRestart }) {
               <input
                 name=${name}
                 placeholder=${unset}
+                aria-invalid=${error?.param === name}
                 value=${shown[name] ?? ""}
                 onInput=${(event) => edit(name, event.target.value)}
               />
@@ -78,9 +111,10 @@ function Limits({ state, fixed, change, onRestart }) {
               ${title}
             </label>`,
         )}
-        <button disabled=${fixed}>Apply</button>
+        <button disabled=${fixed || busy}>Apply</button>
         <span role="status" class="muted">${sent && !Object.keys(edited).length && "Saved."}</span>
       </form>
+      <div ref=${refusal}><${Refusal} error=${error} titles=${titles} /></div>
       <p class="muted">
         Limits apply within seconds, and are remembered. Only another number of threads restarts the PNode.
       </p>
@@ -115,15 +149,7 @@ const Contribution = ({ state, totals }) => html`
   ]} />`;
 
 function Machine({ state, broken, restarting, onOffered }) {
-  const [error, setError] = useState("");
-  const change = (body, done) =>
-    ask("api/v1/settings", { body }).then(
-      () => {
-        setError("");
-        done?.();
-      },
-      (failure) => setError(failure.message),
-    );
+  const [pause, { error }] = useWrite((write) => saveSettings(write, { paused: !state.paused }));
   const word = stateWord(state, broken, restarting);
   const { totals } = state;
   const fixed = restarting || Boolean(broken);
@@ -136,10 +162,11 @@ function Machine({ state, broken, restarting, onOffered }) {
       <p class="state ${word === "Working" ? "running" : "stopped"}">${word}</p>
       <div class="row spread">
         <h1>${state.name}</h1>
-        <button disabled=${fixed} onClick=${() => change({ paused: !state.paused })}>
+        <button disabled=${fixed} onClick=${() => pause()}>
           ${state.paused ? "Resume" : "Pause"}
         </button>
       </div>
+      <${Refusal} error=${error} />
       <p role="status">
         ${
           !fixed &&
@@ -156,12 +183,7 @@ function Machine({ state, broken, restarting, onOffered }) {
       }
       <${Contribution} state=${state} totals=${totals} />
     <//>
-    <${Limits} key=${state.started_unix_s} state=${state} fixed=${fixed} change=${change} onRestart=${onOffered} />
-    ${
-      error &&
-      html`
-        <div role="alert"><${Banner} tone="bad" title="Nothing was changed.">${sentence(error)}<//></div>`
-    }`;
+    <${Limits} key=${state.started_unix_s} state=${state} fixed=${fixed} onRestart=${onOffered} />`;
 }
 
 function Page() {

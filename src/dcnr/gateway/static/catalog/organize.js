@@ -193,6 +193,10 @@ export default {
     en: "This is needed again, or has changed, so nothing was deleted.",
     de: "Das wird wieder gebraucht oder hat sich geändert, deshalb wurde nichts gelöscht.",
   },
+  "failure.overtaken_limit_changed": {
+    en: "This limit was changed elsewhere while you edited it, so nothing was saved. Apply again to replace it.",
+    de: "Diese Grenze wurde inzwischen anderswo geändert, deshalb wurde nichts gespeichert. Wende sie noch einmal an.",
+  },
   "failure.not_an_organizer": {
     en: "This is for organizers. Ask one of them.",
     de: "Das kann nur das Orga-Team. Frag dort nach.",
