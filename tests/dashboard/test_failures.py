@@ -127,7 +127,7 @@ async def test_every_failure_is_explained_and_its_message_is_one_tap_away(langua
         await page.route(re.compile(r"/api/v1/(?!me$)"), lambda route: route.fulfill(status=500, json=refusal))
         views = await page.locator("nav a").evaluate_all("links => links.map((link) => link.hash)")
         # These send no request when they are opened.
-        views = [view for view in views if view not in ("#/devices", "#/help")]
+        views = [view for view in views if view not in ("#/devices", "#/help", "#/sign-out")]
         for view in reversed(views):
             await page.goto(f"{url}/{view}")
             await page.locator(f'[aria-current][href="{view}"]').wait_for(state="attached")

@@ -18,6 +18,15 @@ from tests.gateway.test_joining import Calls
 from tests.gateway.test_people import KEYED
 from tests.orchestrator.test_join_links import EVE, LINK, confirm, join, names
 
+# The page's next timer, which ends a double tap, waits for the test, however slow the machine is.
+SLOW_DOUBLE_TAP = """() => {
+    const original = setTimeout;
+    window.setTimeout = (then, delayMs) => {
+        if (delayMs !== 500) return original(then, delayMs);
+        Object.assign(window, { setTimeout: original, endDoubleTap: then });
+    };
+}"""
+
 
 @pytest.mark.parametrize(
     "language", [pytest.param(language, marks=pytest.mark.trial(long=language == "en")) for language in LANGUAGES]
@@ -92,3 +101,43 @@ async def test_an_organizer_confirms_renews_removes_and_handles_join_links(langu
         await page.goto(f"{url}/#/changes")
         await shows(page, text("changes.remove").format(by="Eve", name=MARKUP))
         await pictured("changes")
+
+
+@pytest.mark.trial
+async def test_a_double_tap_confirms_one_person_undo_takes_it_back_and_a_stale_dialog_changes_nothing():
+    calls = Calls()
+    orchestrator = calls.orchestrator
+    for request in (confirm("Eve"), m.SetOrganizer(name="Eve", organizer=True), join("Zoe"), join("Uli")):
+        orchestrator.ask(request)
+
+    def unconfirmed():
+        return [person.name for person in orchestrator.ask(m.ListPeople()).people if person.unconfirmed]
+
+    def button(name, person):
+        return page.get_by_role("listitem", name=person).get_by_role("button", name=name, exact=True)
+
+    async with served(Model(), KEYED, Watched(), calls) as url, browser(viewport=PHONE) as page:
+        dialog = page.get_by_role("dialog")
+        await page.goto(f"{url}/#key={EVE}")
+        await page.goto(f"{url}/#/organize/people")
+        await button("Confirm", "Max").wait_for()
+        await page.evaluate(SLOW_DOUBLE_TAP)
+        place = await button("Confirm", "Max").bounding_box()
+        await page.mouse.click(place["x"] + 5, place["y"] + 5)
+        await shows(page, "Confirmed: Max.")
+        assert await button("Confirm", "Zoe").bounding_box() == place
+        await page.mouse.click(place["x"] + 5, place["y"] + 5)
+        await page.evaluate("endDoubleTap()")
+        await page.get_by_role("button", name="Undo").click()
+        await shows(page, "Not confirmed any more: Max.")
+        assert unconfirmed() == ["Max", "Zoe", "Uli"]
+
+        await button("Remove", "Zoe").click()
+        orchestrator.ask(confirm("Zoe"))
+        await dialog.get_by_role("button", name="Remove").click()
+        await shows(dialog, "Another decision about this person came first")
+        await dialog.get_by_role("button", name="Close").click()
+        await button("Unconfirm", "Zoe").click()
+        await dialog.get_by_role("button", name="Unconfirm").click()
+        await shows(page, "Not confirmed any more: Zoe.")
+        assert unconfirmed() == ["Max", "Zoe", "Uli"]

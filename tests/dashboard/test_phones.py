@@ -47,11 +47,15 @@ class Club(Orchestrator):
         return await super().document(message) | {"community": "Rowers", "organizers": ["Eve", "Max"]}
 
 
+def is_cookie_set(response):
+    return response.request.method == "PUT"
+
+
 @asynccontextmanager
 async def phone(model, club):
     async with served(model, KEYED, Watched(), club, people_refresh_s=0.05) as url, browser(viewport=PHONE) as page:
         await page.add_init_script(BREAKABLE_STREAMS)
-        async with page.expect_response("**/cookie/key"):
+        async with page.expect_response(is_cookie_set):
             await page.goto(f"{url}/#key={ANA}")
         yield url, page
 
@@ -62,7 +66,7 @@ async def visit(page, address):
 
 
 async def sign_out(page):
-    await page.get_by_role("button", name="Sign out").click()
+    await page.get_by_role("button", name="Sign out", exact=True).click()
     await page.get_by_role("dialog").get_by_role("button", name="Sign out").click()
 
 
@@ -82,8 +86,8 @@ async def test_signing_out_offers_the_export_and_leaves_nothing_although_another
         await model.computes(1)
         await other.get_by_label("Your message").fill("A draft")
 
-        await page.goto(f"{url}/#/devices")
-        await page.get_by_role("button", name="Sign out").click()
+        await page.goto(f"{url}/#/sign-out")
+        await page.get_by_role("button", name="Sign out", exact=True).click()
         await shows(page, "somebody else has left")
         await pictured(page, "sign-out")
         async with page.expect_download() as download:
@@ -124,7 +128,7 @@ async def test_a_member_stays_signed_in_until_signing_out_reads_while_the_server
         assert await page.locator(".thread > [role=status] .failure").count() == 0  # One banner is enough.
         await page.goto(f"{url}/#/help")
         await shows(page, "ask Eve or Max for a new one")
-        await page.goto(f"{url}/#/devices")
+        await page.goto(f"{url}/#/sign-out")
         await sign_out(page)
         await shows(page, "You are still signed in")
         await page.unroute("**/api/**")
@@ -137,8 +141,8 @@ async def test_a_member_stays_signed_in_until_signing_out_reads_while_the_server
 
         club.keys.append(ANA)
         await page.route("**/submissions?*", lambda route: route.fulfill(json={"total": 0, "submissions": []}))
-        for view in ("devices", "examples"):
-            async with page.expect_response("**/cookie/key"):
+        for view in ("sign-out", "examples"):
+            async with page.expect_response(is_cookie_set):
                 await visit(page, f"{url}/#key={ANA}")
             await page.goto(f"{url}/#/{view}")
             await sign_out(page)
@@ -156,7 +160,7 @@ async def test_another_key_deletes_the_cookie_and_a_proxy_that_refuses_it_keeps_
 
         await page.route("**/cookie/key", lambda route: route.fulfill(status=405))
         await visit(page, f"{url}/#key={ANA}")
-        await page.goto(f"{url}/#/devices")
+        await page.goto(f"{url}/#/sign-out")
         await sign_out(page)
         await shows(page, "ask an organizer for a new one")
 
@@ -232,4 +236,5 @@ async def test_the_start_screen_has_one_header_row_suggests_questions_and_claims
         assert await page.locator(".suggestions button").all_inner_texts() == ["When do we row?"]
         await page.locator(".suggestions button").click()
         await shows(page, "The community's answer of", "At 9.")
-        assert len(attempts) == 1  # A cookie that cannot be set starts no loop of requests.
+        # A cookie that cannot be read or set starts no loop of requests.
+        assert [attempt.request.method for attempt in attempts] == ["POST", "PUT"]

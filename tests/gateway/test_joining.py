@@ -58,6 +58,19 @@ async def test_a_retry_gets_the_same_key_at_any_gateway_and_the_key_chats_once_i
     assert names(calls.orchestrator) == ["Ana", "Eve", "Max", "Zoe"]
 
 
+async def test_taking_a_confirmation_back_ends_a_running_answer():
+    calls, model = Calls(), Model(go_on=asyncio.Event())
+    calls.orchestrator.ask(confirm("Eve"))
+    async with (
+        served(model, KEYED, Watched(), calls, people_refresh_s=0.05) as url,
+        aiohttp.ClientSession(url, headers={"Authorization": f"Bearer {EVE}"}) as session,
+    ):
+        answer = asyncio.create_task(post(session, "/v1/chat/completions", **CHAT))
+        await model.computes(1)
+        calls.orchestrator.ask(m.ChangePerson(action="unconfirm", name="Eve"))
+        assert (await answer)[1]["error"]["reason"] == "unconfirmed"
+
+
 async def test_wrong_requests_reach_no_orchestrator_and_a_link_only_exhausts_its_own_rate(monkeypatch):
     monkeypatch.setattr(joining, "_REQUESTS_AT_ONCE", 2)
     monkeypatch.setattr(joining, "_REQUESTS_PER_S", 0)

@@ -11,6 +11,8 @@ from dcnr.people.examples import RatedExample
 from dcnr.people.labels import concealed
 from dcnr.people.log import tombstone_key
 from dcnr.protocol import messages as m
+from dcnr.store.standby.set_aside import entries_for
+from tests.orchestrator.test_join_links import club
 from tests.sim.standbys.durability import replayed, texts_on
 from tests.sim.standbys.loop import elapse
 from tests.sim.standbys.script import run_standbys
@@ -139,6 +141,30 @@ async def test_only_what_takes_access_away_is_applied_without_a_governor(store):
     assert await store.accept() == []
     directory = replayed(Directory(), store.objects)
     assert (directory.by_key("old").name, directory.by_key("jan"), await store.waiting()) == ("Ida 012345", None, [])
+
+
+@simulated
+async def test_a_confirmation_that_was_taken_back_in_a_lost_history_does_not_come_back(store):
+    lost = {}
+    orchestrator = club(lost)
+    await store.deliver(*await entries_for(Objects(lost), sorted(lost)))
+    await store.accept()
+    known = set(lost)
+    for action in ("confirm", "unconfirm"):
+        orchestrator.ask(m.ChangePerson(action=action, name="Eve"))
+    await store.call(m.ChangePerson(action="confirm", name="Eve"))
+    await store.deliver(*await entries_for(Objects(lost), sorted(lost.keys() - known)))
+    assert (replayed(Directory(), store.objects).find("Eve").unconfirmed, await store.waiting()) == (True, [])
+
+
+class Objects(dict):
+    """The part of a store's interface that a comparison reads."""
+
+    async def get(self, key):
+        return self[key]
+
+    async def list(self, prefix):
+        return sorted(key for key in self if key.startswith(prefix))
 
 
 @pytest.mark.parametrize(

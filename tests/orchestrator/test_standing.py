@@ -8,12 +8,14 @@ from dcnr.protocol import messages as m
 from tests.answers.test_corrections import QUESTION
 from tests.answers.test_corrections import Club as CorrectingClub
 from tests.gateway.test_people import ANA, BEN
+from tests.orchestrator.test_admissions import COPY
 from tests.orchestrator.test_erasure import erase, plan_of
 from tests.orchestrator.test_join_links import EVE, LINK, club, confirm, join, link, names
 from tests.orchestrator.test_machines import HER_NEXT, HERS, machine
 from tests.orchestrator.test_machines import Club as LendingClub
 from tests.orchestrator.test_moderation import document, moderate
 from tests.orchestrator.test_people import has, submit
+from tests.transport.community import CHARTER
 
 
 def seeing(orchestrator, action, name, **more):
@@ -57,9 +59,9 @@ def test_a_revocation_removes_nobody_who_was_not_shown():
     assert (outcomes(orchestrator, fresh, fresh), names(orchestrator)) == (["done", "already"], ["Ana"])
 
 
-def lending_club():
+def lending_club(charter=CHARTER):
     """Eve has joined, is confirmed, and owns machine 1."""
-    orchestrator = LendingClub({})
+    orchestrator = LendingClub({}, charter)
     for request in (link(), join("Eve"), confirm("Eve"), m.LendMachine(key=EVE, join_key=HERS)):
         orchestrator.ask(request)
     orchestrator.join(1, HERS)
@@ -74,6 +76,14 @@ def test_undoing_a_confirmation_ends_the_reading_of_her_machines_and_her_unused_
     assert (orchestrator.owner(1), orchestrator.join(2, HER_NEXT).kind) == ("", "NotAdmitted")
     orchestrator.ask(confirm("Eve"))
     assert (outcomes(orchestrator, lending), orchestrator.owner(1)) == (["lending_ended"], "Eve")
+
+
+def test_undoing_a_confirmation_ends_the_copy_of_the_store_on_her_machine():
+    orchestrator = lending_club(replace(CHARTER, standbys=(bytes(32).hex(),)))
+    orchestrator.ask(COPY)
+    assert orchestrator.join(1, COPY.join_key).copy_secret
+    orchestrator.ask(seeing(orchestrator, "unconfirm", "Eve"))
+    assert COPY.standby in orchestrator.community.blocked
 
 
 def test_a_stale_page_neither_declines_an_accepted_machine_nor_replaces_a_proposal():

@@ -203,7 +203,7 @@ def remove(
     """Remove a person. That ends the person's key at every gateway, and all that the person's machines may read."""
     with open_client(network) as net:
         removed = net.remove_person(name, withdraw=withdraw)
-        submissions = "are withdrawn" if withdraw else "stay"
+        submissions = "are withdrawn" if withdraw else "stay, and those that wait leave the review queue"
         print_result(json, {"removed": removed}, f"{removed} is removed; the submissions {submissions}")
         if locked_out := [person.name for person in net.people() if person.key_sha256 == no_key(person.person)]:
             warn(

@@ -399,7 +399,7 @@ class RequestGuard:
             if not work.cancelled():
                 work.result()
             elif revoked and not revoked.cancelled() and not response.status:
-                await refusal(NotAdmitted(UNKNOWN_KEY))(scope, receive, response)
+                await refusal(revoked.result())(scope, receive, response)
 
 
 async def _disconnect(receive: Receive) -> None:

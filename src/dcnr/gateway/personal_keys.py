@@ -10,13 +10,14 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 from dcnr.config import Limits
-from dcnr.errors import DCNRError, NoCapacity, Unavailable
+from dcnr.errors import DCNRError, NoCapacity, NotAdmitted, Unavailable
 from dcnr.gateway.errors import described
 from dcnr.gateway.ports import PeopleCalls
 from dcnr.gateway.routes import Callers
 from dcnr.gateway.siblings import siblings_in
 from dcnr.membership.rate_limit import TokenBuckets
-from dcnr.people.directory import key_sha256
+from dcnr.people.directory import UNKNOWN_KEY, key_sha256
+from dcnr.people.joining import not_confirmed
 from dcnr.privacy import Audience, Privacy
 from dcnr.protocol import messages as m
 
@@ -104,12 +105,13 @@ class PersonalKeys:
             audience=info.questions.audience if info.questions else Audience.TRUSTED,
         )
 
-    async def revoked(self, caller: Caller) -> None:
-        """Waits until an orchestrator no longer knows the caller's key, or has taken her confirmation back. All open requests share its fetches."""
+    async def revoked(self, caller: Caller) -> DCNRError:
+        """Returns the refusal once an orchestrator no longer knows the caller's key, or has taken her confirmation back. All open requests share its fetches."""
         pause_s, digest = self._limits.people_refresh_s, key_sha256(caller.key)
         while (info := self._people.get(digest)) and (caller.unconfirmed or not info.unconfirmed):
             await asyncio.sleep(pause_s / 2)
             await self._fetched(asyncio.get_running_loop().time() - pause_s / 2, pause_s)
+        return not_confirmed() if info else NotAdmitted(UNKNOWN_KEY)
 
     async def knows_link(self, id: str) -> bool:
         """Whether a join link exists. Any number of wrong ones share one fetch. Raises :class:`Unavailable`."""

@@ -6,23 +6,26 @@ import { OWN } from "./failover.js";
 import { failure } from "./failures.js";
 import { ask, key } from "./live.js";
 import { abortAfter } from "./signals.js";
+import { acceptIfHarmless } from "./signing-in.js";
 
 const PATIENCE_MS = 5000;
 const RETRY_MS = 60000; // A failure makes the page fetch the profile, which must not start the next attempt.
 const NO_COOKIES = [403, 405]; // The route is refused at this address, as by a proxy, so it has set no cookie either.
 let keptKey = "";
-let keeping;
+let keeping = Promise.resolve();
 
-const askCookie = (method, keyless) =>
-  ask("api/v1/cookie/key", { method, keyless, gateway: OWN, signal: abortAfter(PATIENCE_MS) });
+const askCookie = (request) => ask("api/v1/cookie/key", { ...request, gateway: OWN, signal: abortAfter(PATIENCE_MS) });
 
 // Takes the key from the cookie if the storage has none. Without a cookie or a reply, the page asks to sign in.
-export async function restoreKey() {
+// The `offer` of a link is stored meanwhile, but has yet to replace the cookie's key.
+export async function restoreKey(offer) {
   if (key.get()) return;
-  const reply = await askCookie("POST", true)
+  if (offer) acceptIfHarmless(offer);
+  const before = key.get();
+  const reply = await askCookie({ method: "POST", keyless: true })
     .then((response) => response.json())
     .catch(() => ({}));
-  if (reply.key && !key.get()) key.set(reply.key);
+  if (reply.key && key.get() === before) key.set(reply.key);
 }
 
 // Sets or renews the cookie, once for each visit and key. A key of the gateway deletes it, or it could later sign in
@@ -30,8 +33,9 @@ export async function restoreKey() {
 export function keepKey() {
   if (keptKey === key.get() || !key.get()) return;
   keptKey = key.get();
-  const request = key.isPersonal() ? askCookie("PUT") : askCookie("DELETE", true);
-  keeping = request.catch(() => setTimeout(() => (keptKey = ""), RETRY_MS));
+  const request = key.isPersonal() ? { method: "PUT", key: keptKey } : { method: "DELETE", keyless: true };
+  // One request follows the other, or a late reply would put the former key back.
+  keeping = keeping.then(() => askCookie(request)).catch(() => setTimeout(() => (keptKey = ""), RETRY_MS));
 }
 
 // Deletes the key with all conversations and drafts. Only the gateway can delete the cookie. Without it nothing
@@ -39,7 +43,7 @@ export function keepKey() {
 export async function signOut() {
   await keeping;
   keptKey = key.get(); // No poll of the profile may set the cookie again meanwhile.
-  await askCookie("DELETE", true).catch(({ status, message }) => {
+  await askCookie({ method: "DELETE", keyless: true }).catch(({ status, message }) => {
     if (NO_COOKIES.includes(status)) return;
     keptKey = "";
     throw failure("not_signed_out", message);

@@ -54,17 +54,7 @@ export const key = {
     storage.setText(KEY, value);
   },
   isChangedBy: (storageEvent) => storageEvent.key === KEY,
-  isPersonal: () => key.get().startsWith("dcnr-person-"),
-  // Takes the key from a personal link. Browsers never send the fragment, and it is removed from the address bar.
-  fromLink() {
-    const found = /^#key=([\w-]+)/.exec(location.hash);
-    if (!found) return false;
-    key.set(found[1]);
-    // Those that a profile has named are newer than a link's.
-    if (!gateways.get().length) gateways.set(new URLSearchParams(location.hash).getAll("standby"));
-    linkTarget.restore();
-    return true;
-  },
+  isPersonal: (value = key.get()) => value.startsWith("dcnr-person-"),
 };
 
 // A full disk is none: the server is there, and asking again would not help.
@@ -81,7 +71,7 @@ function reported(error) {
 export const singleCopies = new EventTarget();
 
 // The gateways that a request may go to. An API key only holds at its own gateway, and a visitor has no key.
-const gatewaysFor = (keyless) => (keyless || key.isPersonal() ? allGateways() : [OWN]);
+const gatewaysFor = (keyless, bearer) => (keyless || key.isPersonal(bearer) ? allGateways() : [OWN]);
 
 // Sends a request to one gateway, which becomes the response's `gateway`. `movable`: it ends if that is lost.
 async function askAt(gateway, path, { signal, ...request }, movable) {
@@ -99,20 +89,21 @@ async function askAt(gateway, path, { signal, ...request }, movable) {
   if (reply?.single_copy) singleCopies.dispatchEvent(new Event("reply"));
   if (response.ok) return response;
   const { status, statusText } = response;
-  const { reason, message = `HTTP ${status} ${statusText}` } = reply?.error ?? {};
-  throw Object.assign(failure(reason, message), { status });
+  const { reason, param, message = `HTTP ${status} ${statusText}` } = reply?.error ?? {};
+  throw Object.assign(failure(reason, message), { status, param });
 }
 
-// Sends a request with the API key. Throws an error with the server's `message`, `reason` and `status`.
+// Sends a request with the stored `key`, or another one. Throws an error with the server's `message`, `reason`, `param`
+// and `status`.
 // A member's request is idempotent, and goes on to the next gateway if one is lost or has no orchestrator. One that
 // needs what a certain `gateway` remembers stays there, and its error says whether that is `lost`.
-export async function ask(path, { method, body, signal, keyless, gateway: only } = {}) {
+export async function ask(path, { method, body, signal, keyless, key: bearer = key.get(), gateway: only } = {}) {
   const headers = { "DCNR-Page": PAGE_ID };
-  if (key.get() && !keyless) headers.Authorization = `Bearer ${key.get()}`;
+  if (bearer && !keyless) headers.Authorization = `Bearer ${bearer}`;
   const [content, type] =
     body instanceof Blob ? [body, "application/octet-stream"] : [JSON.stringify(body), "application/json"];
   const sent = body && { method: "POST", body: content, headers: { ...headers, "Content-Type": type } };
-  const allowed = gatewaysFor(keyless);
+  const allowed = gatewaysFor(keyless, bearer);
   const movable = allowed.length > 1;
   const untried = new Set(allowed.includes(only) ? [only] : allowed);
   let failed;
@@ -247,6 +238,7 @@ export function useLive(attempt) {
         connection = new AbortController();
         let silence = setTimeout(() => connection.abort(), SILENCE_MS);
         let broken = failure("stale");
+        const asked = key.get();
         try {
           let state = null;
           for await (const patch of events(await ask("api/v1/events", { signal: connection.signal }))) {
@@ -257,6 +249,7 @@ export function useLive(attempt) {
           }
         } catch (error) {
           if (error.status === 401) {
+            if (asked !== key.get()) continue; // It was a former key.
             key.set("");
             setLive((old) => ({ ...old, refused: true }));
             continue;

@@ -7,6 +7,7 @@ import { keepKey, restoreKey } from "./key-cookie.js";
 import { gateways, key, lastProfile, linkTarget, send, useAction, useLive } from "./live.js";
 import { Navigation, useBadges } from "./navigation.js";
 import { Card, Empty } from "./parts.js";
+import { takeLink, useSignIn } from "./signing-in.js";
 import { Outage, SingleCopy, useOutage } from "./standbys.js";
 import { language, t } from "./texts.js";
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
@@ -30,8 +31,8 @@ import { OwnData } from "./views/own-data.js";
 import { Releases } from "./views/releases.js";
 import { Review } from "./views/review.js";
 import { Runs } from "./views/runs.js";
-import { SignIn } from "./views/sign-in.js";
-import { SignOut } from "./views/sign-out.js";
+import { NotSignedIn, SignIn } from "./views/sign-in.js";
+import { SignOut, SignOutView } from "./views/sign-out.js";
 import { Totals } from "./views/totals.js";
 import { Vote } from "./views/vote.js";
 
@@ -77,6 +78,7 @@ const OF_A_PERSON = {
   devices: [t("view.devices"), personal(Devices), "minor"],
   data: [t("view.data"), personal(OwnData), "minor"],
   help: [t("view.help"), Help, "minor"],
+  "sign-out": [t("sign_out.submit"), personal(SignOutView), "minor"],
 };
 const OF_AN_ORGANIZER = {
   chat: FOR_PEOPLE.chat,
@@ -87,9 +89,10 @@ const OF_A_NEWCOMER = {
   waiting: [t("join.title"), personal(Waiting)],
   devices: OF_A_PERSON.devices,
   data: OF_A_PERSON.data,
+  "sign-out": OF_A_PERSON["sign-out"],
 };
 // The routes of the views that open with a remembered profile while the gateway is off.
-const OFFLINE_ROUTES = ["chat", "waiting", "devices"];
+const OFFLINE_ROUTES = ["chat", "waiting", "devices", "sign-out"];
 const OF_THE_GATEWAY = {
   "": [t("view.overview"), Overview],
   ...FOR_PEOPLE,
@@ -138,7 +141,13 @@ function useProfile() {
     keepKey();
     setMe(profile);
   };
-  const [load, { error }] = useAction(async () => keep(await send("api/v1/me")));
+  const [load, { error }] = useAction(async () => {
+    for (;;) {
+      const asked = key.get();
+      const profile = await send("api/v1/me");
+      if (asked === key.get()) return keep(profile); // Otherwise it is a former key's.
+    }
+  });
   const reset = () => {
     setMe(null);
     load();
@@ -146,7 +155,7 @@ function useProfile() {
   return { me, error: !me && error, load, keep, reset };
 }
 
-function Dashboard({ attempt, onKey }) {
+function Dashboard({ attempt, onOffer }) {
   const { state, broken, refused } = useLive(attempt);
   const [main, profile] = [useRef(), useProfile()];
   const [route, view, navigation, title] = useView(OF_THE_GATEWAY, main, profile);
@@ -155,7 +164,7 @@ function Dashboard({ attempt, onKey }) {
   function content() {
     if (!state?.totals) return html`<${Empty}>${t("page.connecting")}<//>`;
     if (state.keyed) return html`<${IsOperator.Provider} value=${true}>${view({ state, live })}<//>`;
-    return html`<${SignIn} refused=${refused} onKey=${onKey} /><${Totals} totals=${state.totals} />`;
+    return html`<${SignIn} refused=${refused} onOffer=${onOffer} /><${Totals} totals=${state.totals} />`;
   }
   return html`
     <${CommunityHeader} title=${title} live=${live}>${state?.keyed && navigation}<//>
@@ -166,7 +175,7 @@ function Dashboard({ attempt, onKey }) {
 }
 
 // A person's page needs no stream of the network's state, which visitors could use up.
-function PersonalPage({ onKey }) {
+function PersonalPage({ onOffer }) {
   const [main, profile] = [useRef(), useProfile()];
   const outage = useOutage(profile.keep, profile.reset);
   const remembered = !profile.me && outage && lastProfile.get();
@@ -176,7 +185,7 @@ function PersonalPage({ onKey }) {
     if (route === "help") return view();
     if (profile.error?.status === 401)
       return html`
-        <${SignIn} refused onKey=${onKey} />
+        <${SignIn} refused onOffer=${onOffer} />
         <div class="join"><${SignOut} me=${lastProfile.get() ?? {}} /></div>`;
     return (profile.me || !outage || (remembered && OFFLINE_ROUTES.includes(route))) && view();
   }
@@ -189,25 +198,33 @@ function PersonalPage({ onKey }) {
     </main>`;
 }
 
-function Page() {
+// `link`: the offer of the personal link with which the page was loaded.
+function Page({ link }) {
   const [attempt, setAttempt] = useState(0);
   const [, redraw] = useState();
   const onKey = () => setAttempt((old) => old + 1);
+  const [signIn, pending, drop] = useSignIn(link, onKey);
   function onHashChange() {
     linkTarget.keep();
-    if (key.fromLink()) onKey();
+    const offer = takeLink();
+    if (offer) signIn(offer);
     redraw({});
   }
   useEffect(() => addEventListener("hashchange", onHashChange), []);
   useOtherTabs((event) => key.isChangedBy(event) && onKey());
   const secret = joinSecret();
   if (secret !== undefined) return html`<${JoinPage} key=${secret} secret=${secret} onKey=${onKey} />`;
-  return key.isPersonal()
-    ? html`<${PersonalPage} key=${attempt} onKey=${onKey} />`
-    : html`<${Dashboard} attempt=${attempt} onKey=${onKey} />`;
+  if (pending && !pending.error) return html`<main><${Empty}>${t("page.connecting")}<//></main>`;
+  return html`
+    ${
+      key.isPersonal()
+        ? html`<${PersonalPage} key=${attempt} onOffer=${signIn} />`
+        : html`<${Dashboard} attempt=${attempt} onOffer=${signIn} />`
+    }
+    ${pending && html`<${NotSignedIn} error=${pending.error} onRetry=${() => signIn(pending.offer)} onClose=${drop} />`}`;
 }
 
 linkTarget.keep();
-key.fromLink();
+const link = takeLink();
 keepOnDevice();
-restoreKey().then(() => render(html`<${Page} /><${SingleCopy} />`, document.getElementById("page")));
+restoreKey(link).then(() => render(html`<${Page} link=${link} /><${SingleCopy} />`, document.getElementById("page")));

@@ -38,9 +38,11 @@ export function useOutage(onProfile, onRefused) {
       if (polling) return;
       clearTimeout(timer);
       polling = true;
+      const asked = key.get(); // With another key, the page starts anew.
       if (!failed) tryOwnGateway();
       try {
         const me = await (await ask("api/v1/me", { signal: abortAfter(PATIENCE_MS) })).json();
+        if (asked !== key.get()) return;
         troubled = me.waits_for;
         waiting = me.unconfirmed;
         onProfile(me);

@@ -74,6 +74,11 @@ export default {
     en: "This link or key is not valid, or not any more.",
     de: "Dieser Link oder Schlüssel gilt nicht oder nicht mehr.",
   },
+  "sign_in.not_used": { en: "The link or key was not used", de: "Der Link oder Schlüssel wurde nicht verwendet" },
+  "sign_in.unchanged": {
+    en: "Nothing has changed in this browser. It keeps the sign-in that it had.",
+    de: "In diesem Browser hat sich nichts geändert. Er behält seine bisherige Anmeldung.",
+  },
   "sign_in.paste_link": {
     en: "You find your link under Devices, in the browser where you are signed in.",
     de: "Du findest deinen Link unter „Geräte“ in dem Browser, in dem du angemeldet bist.",

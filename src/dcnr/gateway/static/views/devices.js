@@ -1,4 +1,4 @@
-// A person's link, to save it or to take it to another device, and signing out. The link is only shown when asked for.
+// A person's link, to save it or to take it to another device. The link is only shown when asked for.
 
 import { storage } from "../drafts.js";
 import { Failure } from "../failures.js";
@@ -7,14 +7,13 @@ import { Card } from "../parts.js";
 import { linkAddress, SecretLink } from "../secret-link.js";
 import { t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
-import { SignOut } from "./sign-out.js";
 
 // The storage has this item from joining until the person has seen the link, or has declined.
 const OFFER = "dcnr-link-offer";
 
 export const offerLink = () => storage.set(OFFER, true);
 
-function OwnLink({ me }) {
+export function Devices({ me }) {
   const [shown, setShown] = useState(null);
   const [show, { busy, error }] = useAction(async () => {
     setShown(await (await ask("api/v1/me/link", { body: { url: linkAddress(me) } })).json());
@@ -43,10 +42,6 @@ function OwnLink({ me }) {
       <p class="muted note">${t("chats.safari")}</p>
     <//>`;
 }
-
-export const Devices = ({ me }) => html`
-  <${OwnLink} me=${me} />
-  <${Card}><p class="muted">${t("sign_out.help")}</p><${SignOut} me=${me} /><//>`;
 
 export function LinkOffer() {
   const [open, setOpen] = useState(storage.get(OFFER));

@@ -41,7 +41,7 @@ export function JoinPage({ secret, onKey }) {
   const [join, { busy, error }] = useWrite(async (write, name) => {
     if (await hasKey()) return enter();
     const body = { secret, name, nonce: storage.getText(NONCE) ?? "" };
-    const reply = await write("api/v1/join", { body, keyless: true, once: true });
+    const reply = await write("api/v1/join", body, { keyless: true, once: true });
     if (!reply.key) return setAdmits(true);
     key.set(reply.key);
     storage.setText(NONCE);

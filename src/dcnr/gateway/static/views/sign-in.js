@@ -1,12 +1,15 @@
 // The form for a personal link or a key, which tells a locked-out member whom to ask.
 
 import { isInstalled } from "../app.js";
-import { key, lastProfile } from "../live.js";
+import { Dialog } from "../dialogs.js";
+import { Failure } from "../failures.js";
+import { lastProfile } from "../live.js";
 import { Card } from "../parts.js";
 import { language, t } from "../texts.js";
 import { html } from "../vendor/htm-preact.js";
 
 const NAMES_MOST = 3;
+const UNKNOWN_KEY = 401;
 
 // Whom a member can ask, as far as this browser remembers. No organizer can renew the link of another one.
 export function organizerNames() {
@@ -16,16 +19,28 @@ export function organizerNames() {
   return new Intl.ListFormat(language, { type: "disjunction" }).format(organizers.slice(0, NAMES_MOST));
 }
 
+// Says that a link or key has not replaced the present one, and why.
+export function NotSignedIn({ error, onRetry, onClose }) {
+  const isRefused = error.status === UNKNOWN_KEY;
+  const buttons = html`
+    ${!isRefused && html`<button class="quiet" onClick=${onRetry}>${t("common.try_again")}</button>`}
+    <button onClick=${onClose}>${t("common.close")}</button>`;
+  return html`
+    <${Dialog} title=${t("sign_in.not_used")} buttons=${buttons} onClose=${onClose}>
+      ${isRefused ? html`<p>${t("sign_in.refused")}</p>` : html`<${Failure} error=${error} />`}
+      <p>${t("sign_in.unchanged")}</p>
+    <//>`;
+}
+
 // `refused`: whether the gateway has refused the last key.
-export function SignIn({ refused, onKey }) {
+export function SignIn({ refused, onOffer }) {
   function submit(event) {
     event.preventDefault();
     const entered = event.target.elements.key.value.trim();
-    // An installed app has no address bar, so it takes links here.
-    const [, fragment] = /^https?:[^#]*(#.+)/.exec(entered) ?? [];
+    // An installed app has no address bar, so it takes links here. Messengers show them without their scheme.
+    const [, fragment] = /^[^#]*(#(?:key=|join=|\/).*)/.exec(entered) ?? [];
     if (fragment) return location.replace(fragment);
-    key.set(entered);
-    onKey();
+    onOffer({ key: entered });
   }
   return html`
     <${Card} title=${t("sign_in.title")} name="join">

@@ -5,6 +5,7 @@ import { Confirm } from "../dialogs.js";
 import { Failure } from "../failures.js";
 import { signOut } from "../key-cookie.js";
 import { useAction } from "../live.js";
+import { Card } from "../parts.js";
 import { t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
 import { download } from "./chats.js";
@@ -30,3 +31,11 @@ export function SignOut({ me }) {
     <button class="quiet start" onClick=${() => setAsking(true)}>${t("sign_out.submit")}</button>
     ${asking && html`<${Question} me=${me} onClose=${() => setAsking(false)} />`}`;
 }
+
+export const SignOutView = ({ me }) => html`
+  <${Card}>
+    <h1>${t("sign_out.submit")}</h1>
+    <p>${t("sign_out.help")} ${t("sign_out.return")}</p>
+    <a class="start" href="#/devices">${t("devices.offer_accept")}</a>
+    <${SignOut} me=${me} />
+  <//>`;
