@@ -103,7 +103,7 @@ async def test_a_member_moves_to_https_with_all_that_she_has_and_fails_over(tmp_
     async with community(tmp_path, monkeypatch, set(NAMES)) as (first, second, key, page):
         announce(first.orchestrator, first.url, second.url)
         first.own.applies = False  # As before the upgrade.
-        async with page.expect_response("**/cookie/key"):
+        async with page.expect_response(lambda response: response.request.method == "PUT"):
             await page.goto(f"{first.plain}/#key={key}")
         await ask(page, "Where is the zebra?")
         await answers(page, 1)
