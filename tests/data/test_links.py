@@ -1,5 +1,9 @@
 """The target of a link follows its text, if it is of use to a reader."""
 
+import random
+import string
+import uuid
+
 import docx
 import openpyxl
 import pptx
@@ -8,6 +12,7 @@ from docx.opc.constants import RELATIONSHIP_TYPE
 from docx.oxml import OxmlElement
 from docx.oxml.ns import qn
 
+from dcnr.data.documents.link_secrets import without_secrets
 from dcnr.documents.content.document_date import document_date
 from tests.data.document_files import lines, pdf, saved
 from tests.data.office_files import open_document, run, word
@@ -111,3 +116,71 @@ def test_a_wiki_page_does_not_drown_in_its_own_addresses():
 
 def test_a_date_in_a_target_is_not_that_of_the_document():
     assert document_date(read("a.md", f"# Rules\n\n[Our blog]({URL}/2019-03-07)\n\nRow.")) == ""
+
+
+TOKEN = "5f0c2a9e-7b41-4d6a-9c13-e8b2d7a40f65"
+PERSONAL = "{parts of links that may be personal}"
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_a_token_stays_out_of_a_target_in_every_format(name, monkeypatch):
+    monkeypatch.setitem(globals(), "URL", f"https://example.org/s/{TOKEN}")
+    assert seen(name, FILES[name]()) == f"Sign up here (https://example.org/s/…) today. {PERSONAL}"
+
+
+def test_a_token_stays_out_of_cells_titles_and_plain_mail():
+    book = openpyxl.Workbook()
+    book.active["A1"], book.active["A1"].hyperlink = "here", f"{URL}?t={TOKEN}"
+    assert seen("a.xlsx", saved(book)) == f"here ({URL}?t=…) {PERSONAL}"
+    mail = f"Subject: {URL}#{TOKEN}\n\nSee {URL}. Leave at <{URL}?t={TOKEN[:22]}\n{TOKEN[22:]}>, please."
+    assert seen("a.eml", mail) == f"See {URL}. Leave at <{URL}?t=…>, please. {PERSONAL}"
+    assert read("a.eml", mail).title == f"{URL}#…"
+
+
+@pytest.mark.parametrize(
+    ("address", "shared"),
+    [
+        ("https://x.org/news?page=2&token=abc&lang=de", "https://x.org/news?page=2&token=…&lang=de"),
+        ("https://x.org/news?who=ann%40example.org", "https://x.org/news?who=…"),
+        ("https://x.org/click?e=3f9a2b7c1d", "https://x.org/click?e=…"),
+        ("https://x.org/unsubscribe/48213/a", "https://x.org/unsubscribe/…"),
+        ("https://x.org/?action=unsubscribe&id=48213", "https://x.org/?action=unsubscribe&id=…"),
+        ("https://x.org/#access_token=abc", "https://x.org/#access_token=…"),
+        ("https://x.org/#/join/Zk3pQ9xLm2Rt7Vb", "https://x.org/#/join/…"),
+        ("https://x.org/fees;jsessionid=12", "https://x.org/fees;jsessionid=…"),
+        ("ftp://ann:secret@x.org/fees", "ftp://x.org/fees"),
+        (f"www.x.org/{TOKEN}.", "www.x.org/…."),
+        ("https://x.org/go?url=https%3A%2F%2Fy.org%2F%3Fkey%3D1", "https://x.org/go?url=…"),
+        ("https://youtu.be/dQw4w9WgXcQ?si=WG0QP1CZ6gkFf18b", "https://youtu.be/dQw4w9WgXcQ?si=…"),
+    ],
+)
+def test_personal_parts_of_an_address_are_cut(address, shared):
+    assert seen("a.txt", address) == f"{shared} {PERSONAL}"
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "https://x.org/files/Minutes_2026-03-17_v2.pdf#page=3",
+        "https://x.org/wiki/HowToJoinTheClub?id=48213&utm_source=newsletter",
+        "https://x.org/mitgliederversammlung2026/confirmed-dates/2026",
+        "https://x.org/login?next=%2Ffees",
+        "https://x.org/go?url=https%3A%2F%2Fy.org%2Ffees",
+        "https://www.openstreetmap.org/#map=17/54.32133/10.13489",
+        "https://www.youtube.com/watch?v=dQw4w9WgXcQ&t=42",
+        "https://docs.google.com/forms/d/e/1FAIpQLSd3k9Xb7Qm2Rt7VbZk3pQ9xLm/viewform",
+        "https://x.org/about-us/how-to-pay-the-annual-membership-fee\nDE89370400440532013000",
+    ],
+)
+def test_an_ordinary_address_stays(address):
+    assert seen("a.txt", address) == address
+
+
+def test_random_tokens_are_found_wherever_they_stand():
+    rng = random.Random(0)
+    alphabets = "0123456789abcdef", string.ascii_letters + string.digits + "-_", string.ascii_uppercase + "234567"
+    for _ in range(300):
+        tokens = [str(uuid.UUID(int=rng.getrandbits(128))), "".join(rng.choices(rng.choice(alphabets), k=43))]
+        for token in tokens:
+            address = URL + rng.choice(["/{}", "/{}/view", "?x={}", "?a=1&x={}&b=2", "#{}", "#x={}"]).format(token)
+            assert token[:12] not in without_secrets(address, set()), address

@@ -13,11 +13,13 @@ import sys
 from pathlib import PurePosixPath
 
 from dcnr.data.documents import csv_reader, mail, markup, ods, odt, pdf, slides, word, xlsx
-from dcnr.data.documents.doubts import joined_note
+from dcnr.data.documents.coverage import coverage_note
+from dcnr.data.documents.doubts import joined_note, lacks_text
 from dcnr.data.documents.link_secrets import without_secrets
 from dcnr.data.documents.passages import HEADING_CHARACTERS, Block, clean, cut
 from dcnr.data.documents.quotes import with_quotes
 from dcnr.data.documents.reader import FORMATS
+from dcnr.data.documents.visible_text import VISIBLE_TEXTS
 from dcnr.documents.content.passages import DocumentText, check_size
 from dcnr.errors import InvalidData
 from dcnr.platform import sandbox
@@ -62,7 +64,11 @@ def extract(name: str, data: bytes) -> tuple[str, bytes]:
     passages = cut(blocks, title)
     document = DocumentText(name=name, title=title, source_sha256=source, passages=passages).to_bytes()
     check_size(len(document))
-    return joined_note([note, *doubts]) if doubts else note, document
+    # The readers of sheets and slides only say that they left out hidden or struck text, and not which.
+    if not (kind in ("xlsx", "ods", "pptx") and lacks_text([note])):
+        texts = VISIBLE_TEXTS[kind](data) if kind in VISIBLE_TEXTS else [extracted.printed]
+        doubts.add(coverage_note(texts, extracted, passages))
+    return joined_note([note, *doubts]) if any(doubts) else note, document
 
 
 def _shared(block: Block, doubts: set[str]) -> Block:

@@ -17,13 +17,16 @@ ADDRESS = re.compile(
     r"(?P<host>[^\s/?#<>\"()]++)(?P<rest>(?:[^\s<>\"()]|\([^\s<>\"()]*\))*+)"
 )
 """A web address, with or without its scheme."""
+_PART = re.compile(r"([/?#&;]*)([^/?#&;=]*)(=[^?#&;]*)?")
+"""A segment of a path or fragment, or a parameter: what separates it from the one before, its name, and its value with "="."""
 _CUT = "…"
 _WRAPPED_CHARACTERS = 50
 """An address of this length may have been divided by the end of a line."""
+_UNFINISHED = re.compile(r"[/&%-]\Z|\d[A-Za-z]|[A-Za-z]\d|[a-z][A-Z]|\d{6}")
 _NEXT_WORD = re.compile(r"[ ]?\n?(?:> ?)*([\w%=&?/.#~+-]{6,})", re.ASCII)
 _SECRET_NAME = re.compile(
     r"(?i).*(token|secret|passw(or)?d|passcode|signature|credential|session_?id|sessid|api_?key|access_?key|e-?mail)s?"
-    r"|(.*[_.-])?(key|auth|sig|pwd?|pass|pin|otp|jwt|hash|sid|session|uid|eid|subscriber|recipient)(_?id)?"
+    r"|(access|auth|login)?_?code|(.*[_.-])?(key|auth|sig|pwd?|pass|pin|otp|jwt|hash|sid|session|uid|eid|subscriber|recipient)(_?id)?"
 )
 """The names of parameters whose value is personal, whatever it looks like."""
 _PERSONAL_ACTION = re.compile(
@@ -33,13 +36,19 @@ _PERSONAL_ACTION = re.compile(
 """Words of an address after which even a short code is personal."""
 _CODE = re.compile(r"(?!(19|20)\d\d\b)(?=.*\d)[^\W_]{5,}|[^\W_]{20,}")
 _PUBLIC_ID = re.compile(
-    r"(?i)(www\.|m\.)?(youtu\.be/|youtube\.com/(watch\?v=|playlist\?list=|embed/|shorts/|channel/)|forms\.gle/|(maps\.app\.)?goo\.gl/"
-    r"|(docs|drive)\.google\.com/(\w+/)+?d/(e/)?|drive\.google\.com/drive/folders/|open\.spotify\.com/\w+/)[\w-]+"
+    r"(?i)(www\.|m\.)?(youtu\.be/|youtube\.com/(watch\?v=|playlist\?list=|embed/|live/|shorts/|channel/)|forms\.gle/|(maps\.app\.)?goo\.gl/"
+    r"|(docs|drive)\.google\.com/(\w+/)+?d/(e/)?|drive\.google\.com/drive/folders/|open\.spotify\.com/\w+/"
+    r"|forms\.office\.com/[er]/|doodle\.com/([a-z-]+/)+|discord\.(gg|com/invite)/|chat\.whatsapp\.com/"
+    r"|books\.google\.[a-z.]+/books\?id=|amazon\.[a-z.]+/([^/]+/)?dp/)[\w-]+"
     r"|(www\.)?(git(hub|lab)\.com|codeberg\.org|(dx\.)?doi\.org|[\w.]*wiki[mp]edia\.org|google\.[a-z.]+/maps)/[^?#]*"
 )
 """The beginning of an address with an id that is the same for everybody."""
 _MAIL_ADDRESS = re.compile(r"\w@[\w-]+\.[a-z]", re.IGNORECASE)
-_HEXADECIMAL = re.compile(r"(?i)(?<![a-z\d])(?:[\da-f]{8}(?:-[\da-f]{4}){3}|(?=\d*[a-f])[\da-f]{16}|\d{20})")
+_TOKEN = re.compile(
+    r"(?i)(?<![a-z\d])(?:[\da-f]{8}(?:-[\da-f]{4}){3}|(?=\d*[a-f])(?=[a-f]*\d)[\da-f]{10,}+(?![a-z])|\d{20}|[a-z\d]{32}"
+    r"|(?=[a-z\d]{15})[a-z]*+\d++[a-z]++\d++[a-z])"
+)
+"""A UUID, a hexadecimal or very long number, a run too long for a word, or one with several digits between its letters."""
 _PIECE = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|\d+")
 _WORD = re.compile(r"(?i)(?=.*[aeiouy])(?!.*[^aeiouy]{6})[a-z]{3,}|(19|20)\d{2,6}|to|of|in|on")
 _RANDOM_CHARACTERS, _RANDOM_PIECES = 10, 4
@@ -54,7 +63,7 @@ def without_secrets(text: str, doubts: set[str]) -> str:
     while address := ADDRESS.search(text, position):
         rest = address["rest"].rstrip(".,;:!?'”’]*")
         end = address.start("rest") + len(rest)
-        if end - address.start() >= _WRAPPED_CHARACTERS or rest.endswith("="):
+        if rest.endswith("=") or (end - address.start() >= _WRAPPED_CHARACTERS and _UNFINISHED.search(rest[-8:])):
             while (word := _NEXT_WORD.match(text, end)) and _is_random(word[1]) and "//" not in word[1]:
                 rest, end = rest + word[1], word.end()
         shared = _shared_part(address["host"], rest)
@@ -68,29 +77,18 @@ def without_secrets(text: str, doubts: set[str]) -> str:
 
 
 def _shared_part(host: str, rest: str) -> str:
-    """Returns what follows the host without personal parameters. A path is cut before its first personal segment."""
+    """Returns what follows the host without the values of personal parameters. It ends before a personal segment."""
     public = _PUBLIC_ID.match(host + rest)
     kept = rest[: max(0, public.end() - len(host))] if public else ""
     is_personal = bool(_PERSONAL_ACTION.search(host))
-    separator, is_path = "", "?" not in kept
-    for part in re.findall(r"[?#&;]?[^?#&;]*", rest[len(kept) :]):
-        lead = part[:1] if part.startswith(("?", "#", "&", ";")) else ""
-        name, equals, value = part[len(lead) :].partition("=")
-        is_path = is_path and not lead
-        if equals and not is_path:
-            is_personal = is_personal or bool(_PERSONAL_ACTION.search(name))
-            if _SECRET_NAME.fullmatch(name) or _is_random(name) or _is_secret(unquote(value), is_personal):
-                separator = separator or lead.strip("&;")  # The next parameter takes the place of the first.
-            else:
-                kept += (separator if separator and lead in "&;" else lead) + part[len(lead) :]
-                separator = ""
-                is_personal = is_personal or bool(_PERSONAL_ACTION.fullmatch(value))
-            continue
-        for segment in re.findall(r"/?[^/]*", part):
-            if _is_secret(unquote(segment).lstrip("/?#&;"), is_personal):
-                return f"{kept}/{_CUT}" if is_path else kept
-            kept += segment
-            is_personal = is_personal or bool(_PERSONAL_ACTION.search(segment))
+    for separator, name, value in _PART.findall(rest[len(kept) :]):
+        if _is_secret(unquote(name), is_personal and not value):
+            return kept + separator + _CUT
+        is_personal = is_personal or bool(_PERSONAL_ACTION.search(name))
+        if value[1:] and (_SECRET_NAME.fullmatch(name) or _is_secret(unquote(value[1:]), is_personal)):
+            value = f"={_CUT}"
+        is_personal = is_personal or bool(_PERSONAL_ACTION.fullmatch(value[1:]))
+        kept += separator + name + value
     return kept
 
 
@@ -102,8 +100,8 @@ def _is_secret(value: str, is_personal: bool) -> bool:
 
 
 def _is_random(value: str) -> bool:
-    """Whether a text has a token: a long hexadecimal number, or letters, capitals and digits that alternate without forming words."""
-    if _HEXADECIMAL.search(value):
+    """Whether a text has a token: a known form, or letters, capitals and digits that alternate without forming words."""
+    if _TOKEN.search(value):
         return True
     runs = [_PIECE.findall(run) for run in re.findall(r"[A-Za-z\d]+", unquote(value))]
     mixed = [piece for run in runs if len(run) > 2 for piece in run]

@@ -8,6 +8,8 @@ import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from email import message_from_bytes, policy
+from email.errors import HeaderParseError
+from email.header import decode_header
 from email.headerregistry import HeaderRegistry
 from email.message import Message
 from email.utils import parsedate_to_datetime
@@ -23,6 +25,7 @@ from dcnr.errors import InvalidData
 _HEADER = re.compile(rb"(?:From .*\n)?(?:[!-9;-~]+:.*\n(?:[ \t].*\n)*+)++")
 _POLICY = policy.default.clone(header_factory=HeaderRegistry(use_default_map=False))
 """Reads every header as text. The parser of addresses fails on odd ones, and drops a name in parentheses."""
+_ENCODED_WORDS = re.compile(r"(?:=\?[^?\s]+\?[BbQq]\?[ ->@-~]*\?=(?: (?==\?[^?\s]+\?[BbQq]\?))?)+")
 _READERS = {"text/html": read_html, "text/plain": read_text}
 _CALENDARS = "text/calendar", "application/ics"
 _MAILS = "message/rfc822", "message/global"
@@ -54,10 +57,19 @@ def read_mail(data: bytes) -> Extracted:
 def _field(message: Message, name: str) -> str:
     """Returns the text of a header. Old programs write it unencoded, in the charset of the body."""
     raw = next((value for key, value in message.raw_items() if key.lower() == name.lower()), "")
-    if not raw.isascii():
+    if not raw.isascii() or "\x1b" in raw:  # ISO-2022-JP is ASCII with escapes.
         label = next(filter(None, message.get_charsets()), "")
         raw, _ = decoded(raw.encode(errors="surrogateescape"), label, errors="replace")
-    return str(_POLICY.header_fetch_parse(name, raw)).strip()
+    return _ENCODED_WORDS.sub(_decoded_words, " ".join(raw.split()))
+
+
+def _decoded_words(words: re.Match[str]) -> str:
+    """Decodes a run of encoded words (RFC 2047). The library would take their labels for the names of Python's codecs."""
+    try:
+        pieces = decode_header(words[0])
+    except HeaderParseError:
+        return words[0]
+    return "".join(decoded(data, (label or "").partition("*")[0], errors="replace")[0] for data, label in pieces)
 
 
 def _header(message: Message, subject: str = "") -> Extracted:

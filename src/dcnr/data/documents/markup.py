@@ -98,8 +98,13 @@ def _title_and_date(front_matter: re.Match[str]) -> str:
 
 
 def read_html(data: bytes) -> Extracted:
+    return _of_html(*decoded_page(data))
+
+
+def decoded_page(data: bytes) -> tuple[str, str]:
+    """Returns the text of an HTML file in the encoding that it declares, and a note."""
     declared = re.search(rb"""(?:charset|encoding)=["']?([\w-]+)""", data[:_CHARSET_BYTES], re.IGNORECASE)
-    return _of_html(*decoded(data, declared[1].decode() if declared else ""))
+    return decoded(data, declared[1].decode() if declared else "")
 
 
 def _of_html(text: str, note: str) -> Extracted:

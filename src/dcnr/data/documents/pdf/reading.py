@@ -61,7 +61,8 @@ def read_pdf(data: bytes) -> Extracted:
         notes.append("its XFA form is not read: print it to a new PDF")
     if attachments:
         notes.append("its attached files are not read")
-    printed = "\n".join(span.text for page in pages for line in page.lines for span in line)
+    # The first word stands apart, as it may complete one that is divided elsewhere.
+    printed = "\n".join(span.text.replace(" ", "\n", 1) for page in pages for line in page.lines for span in line)
     return Extracted(blocks, title, "; ".join(notes), printed=printed)
 
 
