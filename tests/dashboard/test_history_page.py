@@ -67,6 +67,7 @@ async def test_no_tap_of_an_organizer_destroys_a_document_unasked():
         assert listed() == [("club/rules.md", "2025")]
         await press("history.restore", versions.filter(has_text="prices.md"))
         await shows(page, text("history.restored", name="prices.md"))
+        assert await page.get_by_text(text("history.undone", name="prices.md")).count() == 0
 
         await page.locator("input[name=file]").set_input_files(file("prices.md", "Tea costs one euro."))
         await press("upload.submit", page)

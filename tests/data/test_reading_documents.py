@@ -124,7 +124,7 @@ async def test_each_bad_file_is_refused_with_its_cause_and_the_next_one_is_read(
         ("cut.docx", saved(docx.Document())[:1000], "damaged"),
         ("empty.md", b"", "no text"),
         ("long.pdf", pdf(*[""] * 2001), "2,001 pages"),
-        ("long.txt", b"word " * 700_000, "3 MiB of text"),
+        ("long.txt", b"word " * 700_000, "3 MiB of text, and this one has more"),
         ("bomb.docx", zip_bomb(), "unpacks to more than 256 MiB"),
         ("book.epub", b"PK", "expected text, Markdown"),
     ]

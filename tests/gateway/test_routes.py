@@ -27,6 +27,7 @@ EXPECTED = (
     (r"GET /(metrics|api/v1/(datasets|sessions).*)", {API_KEY}),
     (rf"\w+ {ORGANIZE}.*", {ORGANIZER}),
     (r"POST /api/v1/(moderation.*|unanswered/search|documents/keep)", {ORGANIZER, API_KEY}),
+    (r"GET /api/v1/documents/history", {ORGANIZER, API_KEY}),
     (r".*", {MEMBER, FORMER, ORGANIZER, API_KEY}),
 )
 """The keys that reach a route, by the first pattern that matches its method and path."""

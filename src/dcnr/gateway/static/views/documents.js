@@ -5,6 +5,7 @@ import { Confirm } from "../dialogs.js";
 import { Details, Failure } from "../failures.js";
 import { key, PASSAGE_LINK, send, useAction } from "../live.js";
 import { Card, Empty, useSome } from "../parts.js";
+import { useReport } from "../report.js";
 import { Sources } from "../sources.js";
 import { Corrections, DocumentText, keptBy, statusOf } from "../submissions.js";
 import { t } from "../texts.js";
@@ -140,7 +141,7 @@ export function useFetched(fetch) {
 function AllDocuments({ me }) {
   const [list, error, load] = useFetched(() => send("api/v1/documents"));
   const [removing, setRemoving] = useState(null);
-  const [report, setReport] = useState(null);
+  const [report, setReport] = useReport();
   const [shown, more] = useSome([...(list?.documents ?? [])].reverse(), 20);
   return html`
     <${Searching} />

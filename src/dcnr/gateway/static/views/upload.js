@@ -5,6 +5,7 @@ import { DocumentChanges } from "../comparison.js";
 import { Confirm } from "../dialogs.js";
 import { Details, Failure } from "../failures.js";
 import { Card } from "../parts.js";
+import { useReport } from "../report.js";
 import { Corrections, checkSize, keptBy, statusOf } from "../submissions.js";
 import { rich, t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
@@ -103,7 +104,7 @@ export function useUpload({ list, organizing, onUploaded, onChanged }) {
 }
 
 export function Upload({ me, list, organizing, onChanged }) {
-  const [uploaded, setUploaded] = useState(null);
+  const [uploaded, setUploaded] = useReport();
   const [uploads, setUploads] = useState(0);
   function onUploaded(reply) {
     setUploaded(reply);

@@ -4,9 +4,10 @@ import { Confirm } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
 import { send } from "../../live.js";
 import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
-import { Corrections } from "../../submissions.js";
+import { useReport } from "../../report.js";
+import { Corrections, Notice } from "../../submissions.js";
 import { t } from "../../texts.js";
-import { html, useEffect, useRef, useState } from "../../vendor/htm-preact.js";
+import { html, useRef, useState } from "../../vendor/htm-preact.js";
 import { describeVersion, Listed, Removal, useFetched } from "../documents.js";
 import { Moderation } from "../moderation.js";
 import { nameOf, Upload, Uploaded, useUpload } from "../upload.js";
@@ -87,7 +88,7 @@ function Namesakes({ documents, onName }) {
   if (!names.size) return null;
   return html`
     <div class="audience namesakes" role="note">
-      <span>${t("history.namesakes")}</span>
+      <p>${t("history.namesakes")}</p>
       <div class="row">
         ${shown.map((name) => html`<button class="quiet" dir="auto" onClick=${() => onName(name)}>${name}</button>`)}
       </div>
@@ -98,11 +99,9 @@ function Namesakes({ documents, onName }) {
 function Library({ list, reload }) {
   const [wanted, setWanted] = useState("");
   const [asking, setAsking] = useState(null);
-  const [outcome, setOutcome] = useState(null);
+  const [outcome, setOutcome] = useReport();
   const onUploaded = (reply) => setOutcome(html`<${Uploaded} key=${reply.id} reply=${reply} onRestored=${reload} />`);
   const [upload, { busy, error }, dialog] = useUpload({ list, organizing: true, onUploaded, onChanged: reload });
-  const report = useRef();
-  useEffect(() => void ((outcome || error) && report.current.scrollIntoView({ block: "center" })), [outcome, error]);
   const found = list.documents.filter(({ name }) => name.toLowerCase().includes(wanted.trim().toLowerCase()));
   const [shown, more] = useSome(found.reverse(), DOCUMENTS_AT_ONCE);
   const ask = (Dialog, document) => setAsking({ Dialog, document });
@@ -113,7 +112,7 @@ function Library({ list, reload }) {
         (wanted || list.documents.length > DOCUMENTS_AT_ONCE) &&
         html`<${Search} label=${t("library.find")} value=${wanted} onInput=${setWanted} />`
       }
-      <div ref=${report} class="example" hidden=${!outcome && !error}><${Failure} error=${error} />${outcome}</div>
+      <${Notice} about=${error ?? outcome}><${Failure} error=${error} />${outcome}<//>
       ${!found.length && html`<${Empty}>${wanted ? t("moderation.none") : t("documents.none")}<//>`}
       <ul>
         ${shown.map(
