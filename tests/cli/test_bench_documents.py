@@ -67,6 +67,13 @@ def test_it_measures_search_by_meaning(monkeypatch, folder):
     assert {"50 pages with vectors: encoder", "encoding 1 pages"} <= figures
 
 
+@pytest.mark.trial(long=True)
+def test_it_measures_the_addition_of_files(monkeypatch, folder):
+    monkeypatch.setattr("dcnr.devtools.bench.documents_adding.DOCUMENTS", 20)
+    figures = {figure["figure"]: figure["value"] for figure in documents.measure(1, folder, only="adding")}
+    assert min(figures[f"20 documents: {name}"] for name in ("command", "orchestrator", "gateway")) > 0
+
+
 def question_set(folder, *rows):
     (folder / "docs").mkdir()
     for name, text in CLUB.items():

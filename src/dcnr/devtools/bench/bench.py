@@ -100,7 +100,7 @@ def bench(
             "overhead, stages, turns, up, signing and validation. For finetune --lora: some of equal, "
             "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory, "
             "quality, audit, drafts, overhead and answer. For documents: evidence, answers or gate; "
-            "with XQuAD search, meaning, answers, scale, vectors or encoding. For scale: some of laptops, community and gpt, with --links home. "
+            "with XQuAD search, meaning, answers, scale, adding, vectors or encoding. For scale: some of laptops, community and gpt, with --links home. "
             "For convergence: some of dates, club and gpt.",
         ),
     ] = None,

@@ -15,6 +15,7 @@ from dcnr.answers.search.query import read_query
 from dcnr.answers.search.ranking import rank
 from dcnr.client.evaluation.documents import DECLINED, Questioner
 from dcnr.devtools.bench import documents_answers
+from dcnr.devtools.bench.documents_adding import adding
 from dcnr.devtools.bench.documents_meaning import encoding, recall
 from dcnr.devtools.bench.documents_questions import QUESTIONS_FILE, question_sets
 from dcnr.devtools.bench.documents_scale import scale, scale_with_vectors
@@ -94,9 +95,9 @@ def measure(
 
 
 def _measure_xquad(rounds: int, folder: Path, model: str, only: str) -> Iterator[Figure]:
-    if only not in ("", "search", "scale", "answers", *_WITH_ENCODER) or (only == "answers" and not model):
-        raise UsageError("--only takes search, scale, meaning, vectors, encoding, or with --model answers")
-    if only not in ("scale", "vectors") and not (folder / "xquad.en.json").is_file():
+    if only not in ("", "search", "scale", "adding", "answers", *_WITH_ENCODER) or (only == "answers" and not model):
+        raise UsageError("--only takes search, scale, adding, meaning, vectors, encoding, or with --model answers")
+    if only not in ("scale", "adding", "vectors") and not (folder / "xquad.en.json").is_file():
         raise UsageError(
             "give a FOLDER with question sets, such as examples/clubs, "
             "or with xquad.en.json and further files of github.com/google-deepmind/xquad"
@@ -105,6 +106,8 @@ def _measure_xquad(rounds: int, folder: Path, model: str, only: str) -> Iterator
         encoder = bed.folder / "encoder"
         if only in _WITH_ENCODER:
             pack_encoder(default_encoder_folder(), encoder)
+        if only == "adding":
+            yield from adding()
         if only == "meaning":
             yield from recall(folder, encoder)
         if only == "vectors":

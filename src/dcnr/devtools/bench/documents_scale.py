@@ -35,7 +35,7 @@ _TICK_S = 0.01
 """Period of the timer whose delay shows how long indexing stalls the event loop."""
 
 
-def _zipf(length: int, seed: int) -> Iterator[str]:
+def zipf_texts(length: int, seed: int) -> Iterator[str]:
     """Yields texts of ``length`` words, whose frequencies follow Zipf's law. Frequent words are short."""
     draw, ranks = random.Random(0), range(1, VOCABULARY)
     words = ["".join(draw.choices(ascii_lowercase, k=2 + rank.bit_length() // 2)) for rank in ranks]
@@ -56,7 +56,7 @@ def indexed(address: str, folder: str) -> list[dict[str, float]]:
             stall_s = max(stall_s, time.monotonic() - before - _TICK_S)
         values = {"indexing s": time.monotonic() - begun, "indexing CPU s": time.process_time() - cpu}
         values |= {"longest stall ms": stall_s * 1000, "memory MB": peak_bytes() / 1e6}
-        for _, question in zip(range(_SEARCHES), _zipf(_QUESTION_WORDS, seed=0), strict=False):
+        for _, question in zip(range(_SEARCHES), zipf_texts(_QUESTION_WORDS, seed=0), strict=False):
             begun, cpu = time.monotonic(), time.process_time()
             await library.search(question)
             searches.append(((time.monotonic() - begun) * 1000, (time.process_time() - cpu) * 1000))
@@ -73,7 +73,7 @@ def indexed(address: str, folder: str) -> list[dict[str, float]]:
 
 def scale(bed: Testbed) -> Iterator[Figure]:
     """Adds documents of 50 pages, each of 500 words in three passages, to a real orchestrator, and indexes all of them anew at each size."""
-    network, texts, seconds = bed.network(0), _zipf(_PASSAGE_WORDS, seed=1), []
+    network, texts, seconds = bed.network(0), zipf_texts(_PASSAGE_WORDS, seed=1), []
     client = bed.client(network)
     goals = {"indexing s": 120, "memory MB": 500, "file MB": 500, "median search ms": 50, "p95 search ms": 50}
     for first, size in (0, PAGES), (PAGES, 10 * PAGES):
@@ -92,7 +92,7 @@ def scale(bed: Testbed) -> Iterator[Figure]:
 
 def scale_with_vectors(bed: Testbed, encoder: Path) -> Iterator[Figure]:
     """Searches 10,000 pages whose cached vectors are random. Questions are really encoded."""
-    network, texts, folder = bed.network(0), _zipf(_PASSAGE_WORDS, seed=1), bed.folder / "vectors"
+    network, texts, folder = bed.network(0), zipf_texts(_PASSAGE_WORDS, seed=1), bed.folder / "vectors"
     client, draw = bed.client(network), np.random.default_rng(0)
     cache = VectorCache(folder, client.set_encoder(encoder))
     cache.prepare(())
