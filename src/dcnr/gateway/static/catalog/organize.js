@@ -146,10 +146,10 @@ export default {
   "changes.organizers": { en: "The organizers are {names}.", de: "Zum Orga-Team gehören: {names}." },
   "changes.no_organizers": { en: "This community has no organizers.", de: "Diese Community hat kein Orga-Team." },
   "changes.help": {
-    en: "They confirm newcomers, replace lost links and remove people. Every such change is listed here.",
+    en: "They confirm newcomers, replace lost links, remove people and switch the model. All of that is listed here.",
     de:
-      "Das Orga-Team bestätigt Neue, ersetzt verlorene Links und entfernt Mitglieder. Jede solche Änderung steht " +
-      "hier.",
+      "Das Orga-Team bestätigt Neue, ersetzt verlorene Links, entfernt Mitglieder und wechselt das Modell. All das " +
+      "steht hier.",
   },
   "changes.none": { en: "Nothing has changed yet.", de: "Bisher hat sich nichts geändert." },
   "changes.producer": { en: "Whoever runs the server", de: "Die Serververwaltung" },
@@ -163,6 +163,8 @@ export default {
   "changes.renew": { en: "{by} made a new link for {name}.", de: "{by} hat einen neuen Link für {name} erstellt." },
   "changes.remove": { en: "{by} removed {name}.", de: "{by} hat {name} entfernt." },
   "changes.appoint": { en: "{by} made {name} an organizer.", de: "{by} hat {name} ins Orga-Team aufgenommen." },
+  "changes.promote": { en: "{by} switched to the model {name}.", de: "{by} hat zum Modell {name} gewechselt." },
+  "changes.rollback": { en: "{by} took back the model {name}.", de: "{by} hat das Modell {name} zurückgenommen." },
   "changes.erase": { en: "{by} erased a person.", de: "{by} hat eine Person gelöscht." },
   "changes.dismiss": {
     en: "{by} made {name} an ordinary member again.",

@@ -148,11 +148,6 @@ export default {
     en: "{name} stops answering. It is not deleted.",
     de: "{name} antwortet dann nicht mehr, wird aber nicht gelöscht.",
   },
-  "changes.promote": { en: "{by} switched to the model {name}.", de: "{by} hat zum Modell {name} gewechselt." },
-  "changes.rollback": { en: "{by} took back the model {name}.", de: "{by} hat das Modell {name} zurückgenommen." },
-  "training.speed": { en: "Speed", de: "Tempo" },
-  "training.speed_unknown": { en: "not known yet", de: "noch unbekannt" },
-  "training.examples_per_s": { en: "Examples per second", de: "Beispiele pro Sekunde" },
   "failure.overtaken_model_switched": {
     en: "Somebody has switched the model meanwhile, so nothing was done. Check which one is current, and decide again.",
     de:

@@ -7,10 +7,10 @@ import { bytes, flop, number, speed } from "../words.js";
 
 // A session counts either tokens or examples. Its speed is unknown during its first steps, and while it recovers.
 function speeds({ sessions, tokens_per_s, examples_per_s }) {
-  if (!tokens_per_s && !examples_per_s) return [[t("training.speed"), sessions > 0 && t("training.speed_unknown")]];
+  if (!tokens_per_s && !examples_per_s) return [[t("totals.speed"), sessions > 0 && t("totals.speed_unknown")]];
   return [
-    [t("totals.speed"), tokens_per_s && speed(tokens_per_s)],
-    [t("training.examples_per_s"), examples_per_s && speed(examples_per_s)],
+    [t("totals.tokens_per_s"), tokens_per_s && speed(tokens_per_s)],
+    [t("totals.examples_per_s"), examples_per_s && speed(examples_per_s)],
   ];
 }
 
