@@ -21,6 +21,7 @@ import torch
 from dcnr.compute.module import to_torch
 from dcnr.data import text
 from dcnr.devtools.bench import (
+    chat_data,
     data,
     data_text,
     finetune,
@@ -44,6 +45,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json
 from dcnr.model.network import Network
 from dcnr.session.events import Placed, StepDone
+from tests import small_qwen3
 from tests.sources import ROOT
 
 CONTEXT = 8
@@ -260,6 +262,16 @@ def test_membership_lines_are_of_peers_that_were_lost(monkeypatch: pytest.Monkey
     assert 1 < lines["detection_median"]["value"] <= lines["detection_p99"]["value"]
     assert 0 < lines["sent_mean"]["value"] <= lines["sent_most"]["value"]
     assert lines["sent_most"]["holds"]
+
+
+@pytest.mark.trial(long=True)
+def test_chat_data_measures_the_command_and_the_orchestrator(tmp_path: Path) -> None:
+    model = small_qwen3.write(tmp_path / "model", small_qwen3.TEMPLATE)
+    time, memory = chat_data.measure(1, model, rows=200)
+    assert list(time["samples"]) == ["200 rows", "20 rows"]
+    assert all(seconds["command"] > 0 for seconds in time["samples"].values())
+    assert min(memory["samples"].values()) > 0
+    assert memory["holds"]
 
 
 @pytest.mark.trial

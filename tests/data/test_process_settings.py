@@ -38,10 +38,10 @@ assert csv.field_size_limit() == 10
 @pytest.mark.trial
 def test_a_cell_may_have_16_mib_in_examples_and_tables(tmp_path: Path) -> None:
     limit, cell = csv.field_size_limit(), "a" * (dialect.LINE_CHARACTERS_MOST - 10)
-    (path := tmp_path / "a.csv").write_text(f"question,answer\n1,{cell}\n")
-    (conversation,) = read_conversations([path], {})
+    (path := tmp_path / "a.csv").write_text("question,answer\n" + "1,b\n" * dialect.LINES + f"2,{cell}\n")
+    *_, conversation = read_conversations([path], {})
     assert conversation.messages[1]["content"] == cell
-    assert read_table([path]).arrays["question"].tolist() == [1]
+    assert read_table([path]).arrays["question"][-1] == 2
     assert csv.field_size_limit() == limit
 
 
