@@ -6,13 +6,14 @@ A small workbook can unpack to gigabytes, so it is read in a sandbox process: ``
 from __future__ import annotations
 
 import json
-import os
 import re
 import sys
 import tempfile
 from contextlib import closing
 from pathlib import Path, PurePosixPath
 from subprocess import DEVNULL
+
+import psutil
 
 from dcnr.data.chat.fields import NoExample
 from dcnr.data.chat.files import WORKBOOKS
@@ -55,8 +56,7 @@ def read_upload(name: str, content: bytes) -> Upload:
 
 
 def _read_in_sandbox(path: Path, name: str) -> Upload:
-    environment = {**os.environ, "OPENBLAS_NUM_THREADS": "1"}  # The threads' stacks would count as memory.
-    child = children.start(__name__, [path], environment, stderr=DEVNULL)
+    child = children.start(__name__, [path], stderr=DEVNULL)
     try:
         child.stdin.write(json.dumps([name, WORKBOOK_CPU_S]).encode() + b"\n")
         child.stdin.flush()
@@ -119,7 +119,8 @@ def _refusal(error: InvalidData | UsageError, path: Path, name: str, *, is_first
 def main(path: Path) -> None:
     """The sandbox process. It gets the file's name and its CPU time in a line of JSON, and replies with one."""
     name, cpu_s = json.loads(sys.stdin.buffer.readline())
-    sandbox.limit_memory(WORKBOOK_MEMORY_BYTES)
+    # What is mapped already depends on the number of cores, for each of which NumPy has started a thread.
+    sandbox.limit_memory(psutil.Process().memory_info().vms + WORKBOOK_MEMORY_BYTES)
     reply: dict[str, object]
     try:
         with sandbox.cpu_time_limit(cpu_s, system_time=True):

@@ -49,7 +49,7 @@ def _rows(path: Path, sheet: Any) -> Rows:
 def _text(cell: Any) -> str:
     value = cell.value
     if value is None or isinstance(value, str):
-        return unescape(value or "")
+        return str(unescape(value or ""))
     if isinstance(value, bool):
         return str(value).upper()
     number = to_excel(value) if isinstance(value, datetime.date | datetime.time | datetime.timedelta) else value

@@ -246,7 +246,7 @@ export default {
     de: "Das sind zu viele Beispiele auf einmal. Verteile sie auf mehrere Dateien.",
   },
   "failure.examples_format": {
-    en: "No examples could be read from this file. Save it as CSV, with the names Question and Answer in the first row.",
+    en: "No examples could be read from this file. Save it as CSV, with Question and Answer in the first row.",
     de:
       "Aus dieser Datei ließen sich keine Beispiele lesen. Speichere sie als CSV, mit „Frage“ und „Antwort“ in der " +
       "ersten Zeile.",
