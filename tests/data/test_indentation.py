@@ -14,7 +14,14 @@ from tests.data.test_spreadsheets import ods, workbook, xlsx
 
 pytestmark = pytest.mark.portable
 
-ITEMS = (0, "Boat gear"), (1, "Oars"), (1, "Life jackets for all"), (2, "Small"), (0, "Food"), (1, "Water")
+ITEMS = (
+    (0, "Boat gear"),
+    (1, "Oars"),
+    (1, "Life jackets for all who come along"),
+    (2, "Small"),
+    (0, "Food"),
+    (1, "Water"),
+)
 LIST = "Bring these: / " + "\n".join(f"{'  ' * level}- {text}" for level, text in ITEMS) + " / See you."
 LINES = (0, "Bring these:"), *ITEMS, (0, "See you.")
 ODT_MARGINS = "".join(
@@ -224,6 +231,11 @@ def test_a_printed_table_begins_with_the_name_of_its_first_group():
         for row, (level, (key, fee)) in enumerate(rows)
     )
     assert seen("a.pdf", pdf(page)) == "Indoor | Men | 8\nIndoor | Kids | 4\nOutdoor | Men | 5"
+
+
+def test_a_table_without_rules_goes_on_past_the_names_of_nested_groups():
+    rows = (0, ("Room", "Seats", "Rent")), (0, ("House", "", "")), (1, ("Loft", "", "")), (2, ("Hall", "90", "8"))
+    assert seen("a.pdf", pdf(printed(rows))) == "House | Loft | Room: Hall | Seats: 90 | Rent: 8"
 
 
 def test_a_group_goes_on_over_several_pages():

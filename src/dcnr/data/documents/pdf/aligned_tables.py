@@ -147,6 +147,8 @@ def _end(lines: list[Line], start: int) -> int:
         elif end == index and distance < _LEADING_EM[1]:
             if not is_first_column or distance < _TIGHT_SHARE * greatest or line[0].text[:1].islower():
                 end = index + 1
+        elif index > end and _is_indented(line, lines[index - 1]):
+            pass  # The name of an inner group, which belongs to the table if a row follows.
         elif distance >= _LEADING_EM[1] and (
             index > end or (is_first_column and 0 < greatest < _TIGHT_SHARE * distance)
         ):

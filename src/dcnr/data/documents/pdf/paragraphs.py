@@ -27,6 +27,8 @@ _MARGIN_LINES = 3
 """Number of lines before and after a line from which its right margin is estimated."""
 _OUTLINE_EM = 14
 """Width limit of the lines of a list that has no markers. Even narrow columns of prose have wider ones."""
+_LONGEST_ITEM_EM = 20
+"""Width limit of the one line among them that seems to be wrapped, because it is the longest."""
 _MENDING_BLOCKS = 5
 """Number of blocks in which the rest of a divided word is looked for."""
 
@@ -95,7 +97,8 @@ def _begins_outline_line(
     slack = _CHARACTER_EM * line.size
 
     def is_short(candidate: TextLine) -> bool:
-        return candidate.right - starts[candidate] <= _OUTLINE_EM * candidate.size
+        limit_em = _LONGEST_ITEM_EM if candidate is above else _OUTLINE_EM
+        return candidate.right - starts[candidate] <= limit_em * candidate.size
 
     if not (line.text[:1].isupper() or MARKER.match(line.text)):
         return False
