@@ -1,4 +1,4 @@
-// Shows every confirmed member who the organizers are, and who has confirmed, renewed and removed whom or switched the model.
+// Shows every confirmed member who the organizers are, and who has decided what about people and the model.
 
 import { Failure } from "../failures.js";
 import { send } from "../live.js";
