@@ -241,7 +241,7 @@ async def test_three_people_correct_review_train_vote_promote_and_roll_back(loca
         while (await call(cem, "v1/models"))[0] != 401:
             pass
         await page.goto(cem["link"])
-        await shows(page, "This link or key is not valid", "for a new one")
+        await shows(page, "This link or key is not valid", "It keeps the sign-in that it had.")
 
     renewed = await run("people", "renew", "Ana", "--json")
     while (await call(ana, "v1/models"))[0] != 401:

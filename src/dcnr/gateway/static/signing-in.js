@@ -6,7 +6,6 @@ import { abortAfter } from "./signals.js";
 import { useLayoutEffect, useState } from "./vendor/htm-preact.js";
 
 const PATIENCE_MS = 10000;
-const NO_PROFILES = 404; // The reply to a valid key at a gateway without people.
 
 // Returns the offer of the personal link in the address bar, if there is one. Browsers never send the fragment, and it
 // is removed from the address bar.
@@ -31,10 +30,9 @@ export function acceptIfHarmless(offer) {
   return isHarmless;
 }
 
-const check = (offer) =>
-  ask("api/v1/me", { key: offer.key, signal: abortAfter(PATIENCE_MS) }).catch((error) => {
-    if (error.status !== NO_PROFILES) throw error;
-  });
+// Throws unless the gateway accepts the key. One of its own keys needs no orchestrator, so it also works in an outage.
+const check = ({ key: offered }) =>
+  ask(key.isPersonal(offered) ? "api/v1/me" : "api/v1/state", { key: offered, signal: abortAfter(PATIENCE_MS) });
 
 // Returns a function that signs in with an offer, the `pending` offer, which is being checked or has an `error`, and a
 // function that drops it. `first`: the offer with which the page was loaded.
