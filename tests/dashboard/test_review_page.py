@@ -32,7 +32,7 @@ async def double_tap(page, name):
     """The second tap comes when the page has shown the reply to the first, and no time has passed for the page."""
     button = page.get_by_role("button", name=name, exact=True)
     await button.click(trial=True)
-    await page.clock.pause_at(await page.evaluate("Date.now() / 1000") + 5)
+    await page.clock.pause_at(await page.evaluate("Date.now() / 1000") + 600)
     await button.click()
     await shows(page, QUESTIONS[1])
     await button.click(force=True)
@@ -145,7 +145,6 @@ async def test_reviewers_authors_and_organizers_are_told_what_has_happened():
         await page.goto(f"{url}/#/{view}")
 
     async with served(Model(), KEYED, Watched(), calls) as url, browser(viewport=PHONE) as page:
-        page.set_default_timeout(20_000)
         await page.clock.install()
         await visit(EVE, "review")
         await review(page, club, ids)

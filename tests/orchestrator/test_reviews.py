@@ -53,6 +53,7 @@ def test_a_review_is_done_or_done_already_or_overtaken():
     club = Club(approvals=2)
     id = submitted(club, example())
     replies = [club.review(key, id, approve) for key, approve in (("Cem", True), ("Cem", True), ("Cem", False))]
+    seen = followed(club, "Cem", id)[id]["seen"]
     replies += [club.review(key, id, approve) for key, approve in (("Dan", True), ("Ana", True), ("Ana", False))]
     assert [(outcome(reply), reply["reviewed"]) for reply in replies] == [
         ("done", True),
@@ -62,6 +63,7 @@ def test_a_review_is_done_or_done_already_or_overtaken():
         ("already", False),
         ("submission_approved", False),
     ]
+    assert outcome(club.ask(m.UndoReview(key="Cem", submission=id, seen=seen))) == "submission_revised"
     assert [outcome(club.ask(m.UndoReview(key="Dan", submission=id))) for _ in range(2)] == ["done", "already"]
 
 

@@ -233,7 +233,8 @@ async def _review(request: Request, fields: Fields) -> dict[str, Any]:
 
 
 async def _undo(request: Request, fields: Fields) -> dict[str, Any]:
-    message = m.UndoReview(key=key_of(request), submission=fields.text("submission")[:100])
+    seen = fields.integer("seen", 0, 0, NUMBER_MOST)
+    message = m.UndoReview(key=key_of(request), submission=fields.text("submission")[:100], seen=seen)
     return await _next_to_review(request, message)
 
 

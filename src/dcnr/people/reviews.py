@@ -55,13 +55,16 @@ def reject_as_private(
     return _entry(person, id, False, reason, unix_s) | {"private": {id: list(marks)}}
 
 
-def undo(state: Submissions, person: str, id: str, unix_s: float) -> Decision:
-    """Takes back a person's review. The submission is then decided by the other reviews, or waits again."""
+def undo(state: Submissions, person: str, id: str, unix_s: float, seen: int = 0) -> Decision:
+    """Takes back a person's review. The submission is then decided by the other reviews, or waits again.
+    ``seen``: the log position at which the person saw its status; 0 = the present one."""
     submission = moderation.find(state, id)
     if submission.status in (REMOVED, WITHDRAWN, REPLACED, OUTDATED) or submission.id in state.private:
         return moderation.overtaken(state, submission)
     if person not in submission.reviews:
         return None
+    if 0 < seen < submission.changed_at:
+        return Overtaken(by="submission_revised")
     if versions.is_last_left(state, submission):
         raise Refused(
             "the version that it has replaced was withdrawn, so none would be left", reason_code="last_version"

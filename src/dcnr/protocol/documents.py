@@ -201,6 +201,8 @@ class UndoReview(Message):
 
     key: str
     submission: str
+    seen: int = 0
+    """The log position at which the submission's status was shown; 0 = the present one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

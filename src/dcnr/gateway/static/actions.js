@@ -25,7 +25,7 @@ async function post(path, body, options) {
 }
 
 // Returns a function that runs `work(write, ...itsArguments)` unless that is running already, and the action's state:
-// `busy`, `error` and `cancel`. `write(path, body, options)` is like `send`. After `cancel()`, or when the component is
+// `busy`, `error` and `cancel`. `write(path, body, options)` is like `send`. After `cancel()`, or when its view is
 // gone, it is aborted and throws, so neither a retry nor the rest of `work` happens.
 export function useWrite(work) {
   const [state, setState] = useState({ busy: false });

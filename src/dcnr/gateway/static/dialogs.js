@@ -27,7 +27,7 @@ export const Goes = ({ texts }) =>
   html`<ul class="points goes" tabindex="0">${texts.map((text) => html`<li dir="auto">${text}</li>`)}</ul>`;
 
 // Asks whether to do what the button `action` names. `goes` has a text for each thing that this deletes or ends.
-// The dialog closes when `onConfirm(write)` has succeeded. If that is overtaken, it says by what, and can only be closed.
+// The dialog closes when `onConfirm(write)` has succeeded. If that is overtaken, it says by what, and only closes.
 export function Confirm({ title, action, goes = [], disabled = false, onConfirm, onClose, children }) {
   const [confirm, { busy, error }] = useWrite(async (write) => {
     await onConfirm(write);

@@ -177,16 +177,17 @@ export function usePages(fetchPage, inputs, { polled = true } = {}) {
     });
   }, inputs);
   usePolling(() => polled && isLoaded.current && reload.current(), [polled]);
+  const more = () => load(list);
   const end = html`
     ${!list && !error && html`<p class="empty">${t("common.loading")}</p>`}<${Failure} error=${error} />
     ${error && html`<button class="more" onClick=${reload.current}>${t("common.try_again")}</button>`}
-    ${!error && list?.more && html`<button class="more" onClick=${() => load(list)}>${t("common.show_more")}</button>`}`;
+    ${!error && list?.more && html`<button class="more" onClick=${more}>${t("common.show_more")}</button>`}`;
   return [list, end, () => reload.current()];
 }
 
-// Asks for the reason of an `action`, such as "Reject", on a `submission`, and runs `onReason(write, verdict)`. The verdict
-// has the `reason`, and whether that is `private` information. The dialog stays open if `onReason` fails. With `goes`,
-// a text for each thing that the action deletes, a tap on a reason only chooses it.
+// Asks for the reason of an `action`, such as "Reject", on a `submission`, and runs `onReason(write, verdict)`. The
+// verdict has the `reason`, and whether that is `private` information. The dialog stays open if `onReason` fails. With
+// `goes`, a text for each thing that the action deletes, a tap on a reason only chooses it.
 export function Reason({ me, submission, action, goes, onReason, onClose, children }) {
   const [typed, setTyped] = useDraft(me, `reason/${submission.id}`);
   const [marked, setMarked] = useState();

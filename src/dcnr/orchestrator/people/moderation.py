@@ -79,12 +79,12 @@ class Moderation:
             return []
         return private.logged_marks(_content(submission, text))
 
-    async def undo(self, person: str, id: str) -> dict[str, Any]:
+    async def undo(self, person: str, id: str, seen: int) -> dict[str, Any]:
         await refuse_beside_older(self._older, "a review cannot be undone")
         submissions, unix_s = self._submissions, self._effects.unix_s()
         undone = moderation.find(await submissions.fresh(), id)
         outcome = await self._rebinding.naming(
-            lambda: submissions.log.act(lambda state: reviews.undo(state, person, id, unix_s))
+            lambda: submissions.log.act(lambda state: reviews.undo(state, person, id, unix_s, seen))
         )
         reply = await submissions.for_review(person, undone if undone.is_reviewable(person) else None)
         return await self._with_changes(reply) | outcome

@@ -214,8 +214,8 @@ class People:
                 return await self.submissions.own(person.id, before, documents=documents)
             case m.ReviewSubmission(key=key):
                 return await self._moderation.review((await self._confirmed(key)).id, message)
-            case m.UndoReview(key=key, submission=id):
-                return await self._moderation.undo((await self._confirmed(key)).id, id)
+            case m.UndoReview(key=key, submission=id, seen=seen):
+                return await self._moderation.undo((await self._confirmed(key)).id, id, seen)
             case m.ListToCorrect(key=key, before=before):
                 await self._confirmed(key)
                 return await self._moderation.to_correct(before)

@@ -65,6 +65,7 @@ function Writing({ me, editing, onDone }) {
     if (content === before.question.trim() && chosen === before.answer) return setSaid(t("examples.unchanged"));
     setOffer({
       typed: true,
+      replaces: editing?.id,
       examples: [{ ...old, prompt: [...old.prompt.slice(0, -1), { role: "user", content }], chosen }],
     });
   }
@@ -118,7 +119,7 @@ function Writing({ me, editing, onDone }) {
       ${
         offer &&
         html`
-          <${Sharing} me=${me} examples=${offer.examples} replaces=${offer.typed ? editing?.id : undefined} onClose=${onClose}>
+          <${Sharing} me=${me} examples=${offer.examples} replaces=${offer.replaces} onClose=${onClose}>
             <${Notes} notes=${offer.notes} />
           <//>`
       }

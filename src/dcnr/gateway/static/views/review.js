@@ -102,7 +102,10 @@ function Recent({ recent, busy, onUndo }) {
       ${
         UNDOABLE_STATUSES.includes(submission.status) &&
         !submission.private &&
-        html`<button class="quiet" aria-disabled=${String(busy)} onClick=${() => onUndo(id)}>${t("review.undo")}</button>`
+        html`
+          <button class="quiet" aria-disabled=${String(busy)} onClick=${() => onUndo(id, submission.seen)}>
+            ${t("review.undo")}
+          </button>`
       }
     </div>`;
   // The server leaves out a review that no longer counts, as after a reopening.
@@ -148,15 +151,16 @@ function Queue({ me }) {
       show(error.reply, { title, error });
     }
   }
-  async function undo(write, submission) {
-    const reply = await write("api/v1/review/undo", { submission });
+  async function undo(write, submission, seen) {
+    const reply = await write("api/v1/review/undo", { submission, seen });
     // Without a review of its own to return to, the queue stays where it is.
     show(reply.next ? reply : { ...reply, next: shown });
     setRecent(recent.filter(({ id }) => id !== submission));
   }
   const skip = async (write) => show(await write("api/v1/review", following));
   const [act, { busy, error }] = useWrite((write, work, ...given) => work(write, ...given));
-  const [open, opening] = useAction(() => skip(send));
+  const onUndo = (id, seen) => act(undo, id, seen);
+  const [open, opening] = useAction(async () => show(await send("api/v1/review", following)));
   // Label and action by key.
   const verdicts = {
     a: [t("review.approve"), () => act(judge, { approve: true })],
@@ -207,7 +211,7 @@ function Queue({ me }) {
           <//>`
       }
     <//>
-    ${recent.length > 0 && html`<${Recent} recent=${recent} busy=${busy} onUndo=${(id) => act(undo, id)} />`}`;
+    ${recent.length > 0 && html`<${Recent} recent=${recent} busy=${busy} onUndo=${onUndo} />`}`;
 }
 
 function ToCorrect({ me }) {

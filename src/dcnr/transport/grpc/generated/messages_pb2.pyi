@@ -3906,12 +3906,14 @@ class EncoderPiece(_message.Message):
     def __init__(self, data: _Optional[bytes] = ...) -> None: ...
 
 class UndoReview(_message.Message):
-    __slots__ = ("key", "submission")
+    __slots__ = ("key", "submission", "seen")
     KEY_FIELD_NUMBER: _ClassVar[int]
     SUBMISSION_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     key: str
     submission: str
-    def __init__(self, key: _Optional[str] = ..., submission: _Optional[str] = ...) -> None: ...
+    seen: int
+    def __init__(self, key: _Optional[str] = ..., submission: _Optional[str] = ..., seen: _Optional[int] = ...) -> None: ...
 
 class ListToCorrect(_message.Message):
     __slots__ = ("key", "before")
