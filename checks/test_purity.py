@@ -107,6 +107,7 @@ EXTRA = {
     "dcnr.documents.content.outline": {"re"},
     "dcnr.documents.grounding.own_words": {"re"},
     "dcnr.documents.content.quotation": {"re"},
+    "dcnr.documents.content.quoted_text": {"re"},
     "dcnr.documents.grounding.quoting": {"re", "textwrap"},
     # Control characters in the instructions.
     "dcnr.trust.charter": {"re"},

@@ -1,7 +1,7 @@
 """Checks for all readers that the visible text of a file has reached its passages.
 
-The text is divided into phrases at all punctuation, and compared by its letters and digits alone. So the order of phrases, the
-marks that readers add, and divided words do not matter.
+The text is divided into phrases at all punctuation, and compared by its letters and digits alone. So the order of
+phrases, the marks that readers add, and divided words do not matter.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _LEAST_CHARACTERS = 4
 _NEARBY_CHARACTERS = 4000
 """A phrase is first looked for this far around the one before it."""
 _SEARCHED_CHARACTERS = 500_000_000
-"""Limit of all searches in the whole text, after which the check ends. It keeps the time linear, and is reached in under a second."""
+"""Limit of all searches in the whole text, after which the check ends. It keeps the time linear."""
 _EXAMPLE_CHARACTERS = 40
 
 

@@ -1,7 +1,7 @@
 """Removes from the web addresses in a text what may belong to one person: passwords, tokens and mail addresses.
 
-Every member can read a passage, and such an address may log in, unsubscribe or show its recipient's data. A token cannot be told from
-a public id by its form, so all that looks random goes, except the ids of a few sites whose links are made to be shared.
+Every member can read a passage, and such an address may log in, unsubscribe or show its recipient's data. A token
+cannot be told from a public id by its form, so all that looks random goes, except the ids of a few sites for sharing.
 """
 
 from __future__ import annotations
@@ -13,12 +13,13 @@ from dcnr.data.documents.doubts import LEFT_OUT
 
 PERSONAL_LINKS = f"{LEFT_OUT}parts of links that may be personal"
 ADDRESS = re.compile(
-    r"(?i)(?<![\w@.-])(?:(?P<scheme>[a-z]{2,10}://)(?P<user>[^\s/?#]*@)?|(?=www\.|[a-z\d-]++(?:\.[a-z\d-]++)*?\.[a-z]{2,}[/?]))"
+    r"(?i)(?<![\w@.-])(?:(?P<scheme>[a-z]{2,10}://)(?P<user>[^\s/?#]*@)?"
+    r"|(?=www\.|[a-z\d-]++(?:\.[a-z\d-]++)*?\.[a-z]{2,}[/?]))"
     r"(?P<host>[^\s/?#<>\"()]++)(?P<rest>(?:[^\s<>\"()]|\([^\s<>\"()]*\))*+)"
 )
 """A web address, with or without its scheme."""
 _PART = re.compile(r"([/?#&;]*)([^/?#&;=]*)(=[^?#&;]*)?")
-"""A segment of a path or fragment, or a parameter: what separates it from the one before, its name, and its value with "="."""
+"""A segment of a path or fragment, or a parameter: the separator before it, its name, and its value with "="."""
 _CUT = "…"
 _WRAPPED_CHARACTERS = 50
 """An address of this length may have been divided by the end of a line."""
@@ -26,17 +27,20 @@ _UNFINISHED = re.compile(r"[/&%-]\Z|\d[A-Za-z]|[A-Za-z]\d|[a-z][A-Z]|\d{6}")
 _NEXT_WORD = re.compile(r"[ ]?\n?(?:> ?)*([\w%=&?/.#~+-]{6,})", re.ASCII)
 _SECRET_NAME = re.compile(
     r"(?i).*(token|secret|passw(or)?d|passcode|signature|credential|session_?id|sessid|api_?key|access_?key|e-?mail)s?"
-    r"|(access|auth|login)?_?code|(.*[_.-])?(key|auth|sig|pwd?|pass|pin|otp|jwt|hash|sid|session|uid|eid|subscriber|recipient)(_?id)?"
+    r"|(access|auth|login)?_?code"
+    r"|(.*[_.-])?(key|auth|sig|pwd?|pass|pin|otp|jwt|hash|sid|session|uid|eid|subscriber|recipient)(_?id)?"
 )
 """The names of parameters whose value is personal, whatever it looks like."""
 _PERSONAL_ACTION = re.compile(
-    r"(?i)(?<![a-z])(unsub\w*|opt-?out|abmeld\w*|austragen|de?sabonn\w*|desinscri\w*|subscri(ption|ber)s?|preferences|reset|confirm\w*"
-    r"|verif\w*|activat\w*|log-?in|sign-?in|magic\w*|o?auth|token|invite|rsvp|callback)(?![a-z])"
+    r"(?i)(?<![a-z])(unsub\w*|opt-?out|abmeld\w*|austragen|de?sabonn\w*|desinscri\w*|subscri(ption|ber)s?"
+    r"|preferences|reset|confirm\w*|verif\w*|activat\w*|log-?in|sign-?in"
+    r"|magic\w*|o?auth|token|invite|rsvp|callback)(?![a-z])"
 )
 """Words of an address after which even a short code is personal."""
 _CODE = re.compile(r"(?!(19|20)\d\d\b)(?=.*\d)[^\W_]{5,}|[^\W_]{20,}")
 _PUBLIC_ID = re.compile(
-    r"(?i)(www\.|m\.)?(youtu\.be/|youtube\.com/(watch\?v=|playlist\?list=|embed/|live/|shorts/|channel/)|forms\.gle/|(maps\.app\.)?goo\.gl/"
+    r"(?i)(www\.|m\.)?(youtu\.be/|youtube\.com/(watch\?v=|playlist\?list=|embed/|live/|shorts/|channel/)"
+    r"|forms\.gle/|(maps\.app\.)?goo\.gl/"
     r"|(docs|drive)\.google\.com/(\w+/)+?d/(e/)?|drive\.google\.com/drive/folders/|open\.spotify\.com/\w+/"
     r"|forms\.office\.com/[er]/|doodle\.com/([a-z-]+/)+|discord\.(gg|com/invite)/|chat\.whatsapp\.com/"
     r"|books\.google\.[a-z.]+/books\?id=|amazon\.[a-z.]+/([^/]+/)?dp/)[\w-]+"
@@ -48,7 +52,7 @@ _TOKEN = re.compile(
     r"(?i)(?<![a-z\d])(?:[\da-f]{8}(?:-[\da-f]{4}){3}|(?=\d*[a-f])(?=[a-f]*\d)[\da-f]{10,}+(?![a-z])|\d{20}|[a-z\d]{32}"
     r"|(?=[a-z\d]{15})[a-z]*+\d++[a-z]++\d++[a-z])"
 )
-"""A UUID, a hexadecimal or very long number, a run too long for a word, or one with several digits between its letters."""
+"""A UUID, a hexadecimal or very long number, a run too long for a word, or one with digits between its letters."""
 _PIECE = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|\d+")
 _WORD = re.compile(r"(?i)(?=.*[aeiouy])(?!.*[^aeiouy]{6})[a-z]{3,}|(19|20)\d{2,6}|to|of|in|on")
 _RANDOM_CHARACTERS, _RANDOM_PIECES = 10, 4
@@ -93,14 +97,14 @@ def _shared_part(host: str, rest: str) -> str:
 
 
 def _is_secret(value: str, is_personal: bool) -> bool:
-    """Whether a segment or a parameter's value is personal. ``is_personal``: the address has named a personal action."""
+    """Whether a segment or a value is personal. ``is_personal``: the address has named a personal action."""
     if inner := ADDRESS.fullmatch(value):  # The target of a redirection.
         return bool(inner["user"]) or _shared_part(inner["host"], inner["rest"]) != inner["rest"]
     return bool(_MAIL_ADDRESS.search(value) or _is_random(value) or (is_personal and _CODE.match(value)))
 
 
 def _is_random(value: str) -> bool:
-    """Whether a text has a token: a known form, or letters, capitals and digits that alternate without forming words."""
+    """Whether a text has a token: a known form, or letters and digits that alternate without forming words."""
     if _TOKEN.search(value):
         return True
     runs = [_PIECE.findall(run) for run in re.findall(r"[A-Za-z\d]+", unquote(value))]

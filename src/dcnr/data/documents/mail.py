@@ -1,4 +1,4 @@
-"""Reads a saved e-mail: its subject as the title, its sender and date, its body, and the mails and invitations in it."""
+"""Reads a saved e-mail: its subject as the title, its sender, date and body, and the mails and invitations in it."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def _field(message: Message, name: str) -> str:
 
 
 def _decoded_words(words: re.Match[str]) -> str:
-    """Decodes a run of encoded words (RFC 2047). The library would take their labels for the names of Python's codecs."""
+    """Decodes a run of encoded words (RFC 2047). The library would take their labels for Python's codecs."""
     try:
         pieces = decode_header(words[0])
     except HeaderParseError:

@@ -5,7 +5,8 @@ Tables are cut between rows, and each of their passages repeats the caption and 
 Each item of a list begins a line with its marker, indented by two spaces for each level of nesting. Its further lines are indented by
 two more, also where a passage begins with one. A list has no empty line, and one stands before and after it.
 
-Each quoted sentence has a line of its own, with a mark after the indentation. A passage that begins in a quotation repeats its attribution.
+Each quoted sentence has a line of its own, with a mark after the indentation. A passage that begins in a quotation
+repeats its attribution.
 """
 
 from __future__ import annotations
@@ -133,7 +134,7 @@ def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
 
 
 def _with_marks(block: Block) -> Block:
-    """Writes the marks into a quoted block. A quoted heading is a paragraph, because the document's own text may follow it."""
+    """Writes the marks into a quoted block. A quoted heading becomes a paragraph, as own text may follow it."""
     if not block.quote or not block.text:
         return block
 

@@ -1,4 +1,4 @@
-"""Finds the quotations that only a text's wording shows, in any format: typed ``>`` marks, and mails below a header or a "wrote:" line."""
+"""Finds the quotations that only the text shows: typed ``>`` marks, and mails below a header or a "wrote:" line."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class _Line(NamedTuple):
 
 
 def split_at_marks(block: Block) -> Iterator[Block]:
-    """Divides a paragraph where its number of typed ``>`` marks changes, and turns the marks into depths of quotation."""
+    """Divides a paragraph where its number of typed ``>`` marks changes, and turns the marks into depths."""
     if ">" not in block.text or block.row or block.level or block.is_code or block.depth:
         yield block
         return
@@ -50,7 +50,7 @@ def split_at_marks(block: Block) -> Iterator[Block]:
 
 
 def with_quotes(blocks: Iterable[Block], *, is_mail: bool = False) -> list[Block]:
-    """Returns the blocks with their depths of quotation. ``is_mail``: they are the body of a mail, without its header."""
+    """Returns the blocks with their depths of quotation. ``is_mail``: they are the body of a mail."""
     parts = [part for block in blocks for part in split_at_marks(block)]
     lines = [_Line(number, part, text) for number, part in enumerate(parts) for text in _lines(part)]
     marked = []

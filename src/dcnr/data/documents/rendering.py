@@ -378,7 +378,7 @@ def _depth(element: Element, outer: int, *, is_item: bool) -> int:
 
 
 def _is_quotation(element: Element) -> bool:
-    """Whether an element quotes. Editors also use a ``blockquote`` without a border to indent, and Markdown one for alerts."""
+    """Whether an element quotes. A ``blockquote`` without a border only indents, and Markdown uses one for alerts."""
     if element.tag != "blockquote":
         return False
     style = element.get("style", "").replace(" ", "")

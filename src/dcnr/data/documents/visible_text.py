@@ -8,6 +8,7 @@ from __future__ import annotations
 import html
 import re
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from email.message import Message
 from html.parser import HTMLParser
 from io import BytesIO
@@ -25,6 +26,7 @@ _UNSHOWN_HTML = frozenset(
 _OPEN_XML_PARTS = re.compile(
     r"word/(document|footnotes|endnotes)\d*\.xml|ppt/slides/[^/]+\.xml|xl/(sharedStrings|worksheets/[^/]+)\.xml"
 )
+_OPEN_DOCUMENT_PART = re.compile(r"(?i)content\.xml")
 _UNSHOWN_XML = frozenset(
     {"del", "moveFrom", "Fallback", "oMath", "rPh", "fld", "ruby"}
     | {
@@ -39,20 +41,21 @@ _UNSHOWN_XML = frozenset(
     }
     | {"desc", "title", "binary-data", "index-title-template", "covered-table-cell"}
 )
-"""Elements of Open XML and OpenDocument: deletions, copies, comments, templates, and what is written in another form."""
+"""Elements of Open XML and OpenDocument: deletions, copies, comments, templates, and what is rewritten."""
 _MARKDOWN_SYNTAX = re.compile(
     r"\A---\r?\n(?s:.*?)\n---|^[ >]*(?:```|~~~).*|^[ >]*\[[^^\]\n][^\]\n]*\]:.*(?:\n\s+[\"'(].*)?"
     r"|!\[[^\]]*\]|(?<=\])(?:\((?:[^()]|\([^()]*\))*\)|\[[^\]\n]*\])|^[ >]*\d+[.)]",
     re.MULTILINE,
 )
-"""Front matter, fences, the definitions and targets of links, the descriptions of pictures, and the numbers of items."""
+"""Front matter, fences, the definitions and targets of links, the descriptions of pictures, and items' numbers."""
 _RST_SYNTAX = re.compile(
-    r"^( *)\.\. (?!(?:note|warning|important|tip|attention|caution|hint|admonition|epigraph)::).*(?:\n(?:\1 +.*)?)*"
-    r"|^ *(?:\.\.|__) .*|^ *:[\w -]+:|:[\w-]+:(?=`)|(?<=`):[\w-]+:|<[^<>]*>`_|\|[^|\n]+\||\[[^\]\n]+\]_|^ *\(?\w+[.)]"
+    r"^( *)\.\.(?!\S)(?! (?:note|warning|important|tip|attention|caution|hint|admonition|epigraph)::)"
+    r".*(?:\n(?:\1 +.*|$))*"
+    r"|^ *(?:\.\.|__) .*|^ *:[\w -]+:|:[\w-]+:(?=`)|(?<=`):[\w-]+:|<[^<>]*>`_|\|[^|\s][^|\n]*\||\[[^\]\n]+\]_|^ *\(?\w+[.)]"
     r"|^ *=+ +=[= ]*(?:\n.+)*",
     re.MULTILINE,
 )
-"""Comments and most directives with their content, fields, roles, targets, substitutions, items' numbers, simple tables."""
+"""Comments, most directives, fields, roles, targets, substitutions, items' numbers, and simple tables."""
 _PICTURE_NAME = re.compile(r"\[[^\]]*\]|<[^>]*>")
 """What the plain version of a mail has in the place of pictures and links."""
 
@@ -128,11 +131,12 @@ def _open_xml(data: bytes) -> Iterator[str]:
 
 def _open_document(data: bytes) -> Iterator[str]:
     with ZipFile(BytesIO(data)) as archive:
-        yield from _xml_texts(archive.read("content.xml"), lambda path: "p" in path or "h" in path)
+        for name in filter(_OPEN_DOCUMENT_PART.fullmatch, archive.namelist()):
+            yield from _xml_texts(archive.read(name), lambda path: "p" in path or "h" in path)
 
 
 def _xml_texts(data: bytes, is_text: Callable[[list[str]], bool]) -> list[str]:
-    """Returns the texts of the elements whose path of names ``is_text`` accepts. It builds no tree, as sheets are large."""
+    """Returns the texts of the elements whose path ``is_text`` accepts. It builds no tree, as sheets are large."""
     texts: list[str] = []
     path: list[str] = []
     fields: list[str] = []  # The last mark of each open field of Word. Between "begin" and "separate" stands its code.
@@ -155,7 +159,8 @@ def _xml_texts(data: bytes, is_text: Callable[[list[str]], bool]) -> list[str]:
     parser.buffer_text = True
     parser.StartElementHandler, parser.CharacterDataHandler = start, characters
     parser.EndElementHandler = lambda _: path.pop()
-    parser.Parse(data, True)
+    with suppress(expat.ExpatError, ValueError):  # A damaged part that no reader needs must not refuse the file.
+        parser.Parse(data, True)
     return texts
 
 

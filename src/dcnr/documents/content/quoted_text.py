@@ -1,7 +1,7 @@
 """Finds in the text of passages who wrote the sentences that a document quotes.
 
-Each quoted sentence has a line of its own, which begins with ``> `` for each level of quotation. Its *attribution* is the line that
-introduces it, such as "On 9 November 2026, Tom wrote:", or the sender and date in the header of a quoted mail.
+Each quoted sentence has a line of its own, which begins with ``> `` for each level of quotation. Its *attribution*
+is the line that introduces it, such as "On 9 November 2026, Tom wrote:", or the sender and date of a quoted mail.
 """
 
 from __future__ import annotations

@@ -135,7 +135,7 @@ def _quoted(excerpts: Sequence[Excerpt], today: str) -> str:
 
 
 def short_dated_label(excerpt: Excerpt) -> str:
-    """Returns the title and the nearest headings, and the date unless they have its year or all of the excerpt is quoted.
+    """Returns the title and the nearest headings, and the date unless they have its year or the excerpt only quotes.
 
     Names that add no word are left out."""
     names: list[str] = []

@@ -12,7 +12,7 @@ from dcnr.documents.language.words import load
 
 CELL_SEPARATOR = " | "
 QUOTE_MARK = "> "
-"""Begins a quoted line, once for each level of quotation. Such a line is one sentence, so that no excerpt lacks the mark."""
+"""Begins a quoted line, once for each level. Such a line is one sentence, so that no excerpt lacks the mark."""
 _QUOTE_MARKS = re.compile(f" *((?:{QUOTE_MARK})*)")
 _WRAPPED_COLUMNS = range(40, 133)
 """The widths at which text is hard-wrapped."""
