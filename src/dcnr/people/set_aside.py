@@ -131,13 +131,13 @@ def decide_in_directory(directory: Directory, decision: Entry, refused: Collecti
                 person.id for person in directory.people.values() if person.link == link.id and person.unconfirmed
             )
             removed = [id for id in joined if id in decision["people"]]
-            entry: Entry | None = {"do": "revoke", "link": link.id, "people": removed, "corrections_stay": True}
+            entry = {"do": "revoke", "link": link.id, "people": removed, "corrections_stay": True}
             return entry if removed or not link.revoked else None
         case "remove":
             return directory.remove(decision["person"])
         case "unconfirm":
             present = directory.people.get(decision["person"])
-            return present and standing.unconfirm(present)
+            return None if present is None else standing.unconfirm(present)
     id = str(decision["person"])
     if id in directory.removed:
         return None
