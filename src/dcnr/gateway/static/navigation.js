@@ -2,7 +2,6 @@
 
 import { Icon } from "./icons.js";
 import { ask, usePolling } from "./live.js";
-import { useCanceledSubmissions } from "./submitting.js";
 import { t } from "./texts.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { number } from "./words.js";
@@ -23,7 +22,6 @@ export function useBadges(me) {
   const [proposals, setProposals] = useState(0);
   const reports = useRef(0);
   const able = Boolean(me) && !me.waits_for && !me.unconfirmed;
-  useCanceledSubmissions(me);
   // After a failure, a badge stays as it is until the next poll.
   const get = (path, body, use) =>
     able &&

@@ -9,6 +9,7 @@ import { Navigation, useBadges } from "./navigation.js";
 import { Card, Empty } from "./parts.js";
 import { takeLink, useSignIn } from "./signing-in.js";
 import { Outage, SingleCopy, useOutage } from "./standbys.js";
+import { useCanceledSubmissions } from "./submitting.js";
 import { language, t } from "./texts.js";
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { Changes } from "./views/changes.js";
@@ -160,6 +161,7 @@ function Dashboard({ attempt, onOffer }) {
   const [main, profile] = [useRef(), useProfile()];
   const [route, view, navigation, title] = useView(OF_THE_GATEWAY, main, profile);
   useEffect(() => void (state?.keyed && profile.load()), [state?.keyed]);
+  useCanceledSubmissions(profile.me);
   const live = state && !broken && !state.away;
   function content() {
     if (!state?.totals) return html`<${Empty}>${t("page.connecting")}<//>`;
@@ -178,6 +180,7 @@ function Dashboard({ attempt, onOffer }) {
 function PersonalPage({ onOffer }) {
   const [main, profile] = [useRef(), useProfile()];
   const outage = useOutage(profile.keep, profile.reset);
+  useCanceledSubmissions(profile.me);
   const remembered = !profile.me && outage && lastProfile.get();
   const me = remembered ? { ...remembered, remembered: true } : profile.me;
   const [route, view, navigation, title] = useView(viewsOf(me), main, remembered ? { me } : profile);
