@@ -1,6 +1,6 @@
 // The running answer of a conversation, which outlasts its view and its tab. It is a storage item beside the
-// conversation, which only changes when the answer ends. One tab has a lease on the item, and streams into it. The others
-// show it, and one of them asks anew if the lease expires.
+// conversation, which only changes when the answer ends. One tab has a lease on the item, and streams into it.
+// The others show it, and one of them asks anew if the lease expires.
 //
 // The item, a run, has the `question`, its index `at`, further `fields` of the request, the `answer` so far, the time
 // `movedMs` at which that has last grown, and the error that it `waitsAfter`. If it succeeds, it `replaces` those texts
@@ -130,7 +130,7 @@ export function startAnswer(me, chat, { question, at, fields, drafts = [] }) {
   return true;
 }
 
-// The messages of a conversation with its `run` in them. An answer that is asked again stays until the new one has text.
+// The messages of a conversation with its `run` in them. A retried answer stays until the new one has text.
 function shownMessages({ messages }, run) {
   const earlier = messages[run.at + 1];
   const staysOnScreen = earlier?.content && run.question === run.replaces[0] && !hasText(run.answer);

@@ -141,8 +141,8 @@ export function useConversations(me) {
   return { chats, chat, isNew, add, rename, change, open, begin, erase };
 }
 
-// Returns the items of the drafts that go if a conversation is asked again from the message `at` on. If typed text would
-// be lost, that needs consent: without it, it returns null.
+// Returns the items of the drafts that go if a conversation is asked again from the message `at` on. If typed text
+// would be lost, that needs consent: without it, it returns null.
 export function draftsToDiscard(me, chat, at) {
   const drafts = chat.messages.flatMap((_, place) => (place >= at ? draftsOf(me, `${chat.id}/${place}/`) : []));
   const ownAnswer =

@@ -175,13 +175,17 @@ export function Correction({ me, draft, example, initial = example.rejected, may
             ${t("share.make_public")}
           </label>`
       }
-      ${isServing && isTooLong && html`<p class="muted note">${t("share.too_long", { most: me.question_characters })}</p>`}
+      ${
+        isServing &&
+        isTooLong &&
+        html`<p class="muted note">${t("share.too_long", { most: me.question_characters })}</p>`
+      }
       ${children}
     <//>`;
 }
 
-// The dialog for a rating of the last of `messages`: good, bad or better. `corrects`: the id of the person's bad rating of
-// it, if there is one.
+// The dialog for a rating of the last of `messages`: good, bad or better. `corrects`: the id of the person's bad
+// rating of it, if there is one.
 export function Rating({ me, draft, messages, rating, corrects, onClose }) {
   const { type, passages, excerpts, setting, quotation } = messages.at(-1);
   const content = withoutQuotedList(messages.at(-1).content);

@@ -1,4 +1,4 @@
-// Submits texts so that nothing stays stored if the person cancels, even if the request has arrived or is still under way.
+// Submits texts so that nothing stays stored if the person cancels, even if the request has arrived or is under way.
 // The page first asks for the ids that the texts would get. Those whose submission is never confirmed are withdrawn,
 // also after a reload or an outage, and the server refuses a late request that names them.
 

@@ -7,7 +7,7 @@ import { LinkOffer } from "./devices.js";
 import { isWidened, readersText } from "./readers.js";
 
 // Names the newest documents in a sentence, as a link to all of them.
-const Documents = ({ names }) =>
+const namingDocuments = (names) =>
   rich("welcome.documents", { names: html`<a href="#/documents" dir="auto">${names.join(", ")}</a>` });
 
 // `onAsk` gets a suggested question that the person has chosen.
@@ -19,7 +19,7 @@ export function Welcome({ me, serving, onAsk }) {
   return html`
     <div class="welcome">
       <h1>${me.community ? t("welcome.community", { community: me.community }) : t("welcome.title")}</h1>
-      ${(data || error) && html`<p>${topics.length ? html`<${Documents} names=${topics} />` : t("welcome.anything")}</p>`}
+      ${(data || error) && html`<p>${topics.length ? namingDocuments(topics) : t("welcome.anything")}</p>`}
       ${
         questions.length > 0 &&
         html`<p>${t("welcome.examples")}</p><ul class="suggestions">${questions.map(suggestion)}</ul>`
