@@ -217,6 +217,7 @@ function Page({ link }) {
   useOtherTabs((event) => key.isChangedBy(event) && onKey());
   const secret = joinSecret();
   if (secret !== undefined) return html`<${JoinPage} key=${secret} secret=${secret} onKey=${onKey} />`;
+  const retry = () => signIn(pending.offer);
   if (pending && !pending.error) return html`<main><${Empty}>${t("page.connecting")}<//></main>`;
   return html`
     ${
@@ -224,7 +225,7 @@ function Page({ link }) {
         ? html`<${PersonalPage} key=${attempt} onOffer=${signIn} />`
         : html`<${Dashboard} attempt=${attempt} onOffer=${signIn} />`
     }
-    ${pending && html`<${NotSignedIn} error=${pending.error} onRetry=${() => signIn(pending.offer)} onClose=${drop} />`}`;
+    ${pending && html`<${NotSignedIn} error=${pending.error} onRetry=${retry} onClose=${drop} />`}`;
 }
 
 linkTarget.keep();
