@@ -29,7 +29,7 @@ class Order:
 
 def unneeded_rollback(releases: Releases, release: str) -> Overtaken | None:
     """Decides about a rollback of ``release`` that has changed nothing: it was done already, unless something else has followed."""
-    is_newest = all(switch.release == release for switch in releases.switches[-1:])
+    is_newest = not releases.switches or releases.switches[-1].release == release
     return None if release in releases.rolled_back and is_newest else SWITCHED
 
 

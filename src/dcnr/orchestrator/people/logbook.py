@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+from collections.abc import Sequence
 from typing import Any
 
 from dcnr.orchestrator.releases import StoredReleases
@@ -13,10 +14,6 @@ _PAGE = 100
 """Entries in one reply."""
 
 
-def _time(entry: Change | Switch) -> float:
-    return entry.unix_s
-
-
 async def logbook_page(directory: Directory, releases: StoredReleases, before: int) -> dict[str, Any]:
     """Returns the entries with numbers below ``before`` (0 = all), the newest first. ``by`` is ``None`` for a producer or governor."""
 
@@ -25,7 +22,8 @@ async def logbook_page(directory: Directory, releases: StoredReleases, before: i
         return "" if known is None else known.name
 
     await releases.fresh()
-    entries = list(heapq.merge(directory.changes, releases.state.switches, key=_time))
+    logs: list[Sequence[Change | Switch]] = [directory.changes, releases.state.switches]
+    entries = list(heapq.merge(*logs, key=lambda entry: entry.unix_s))
     end = min(before - 1, len(entries)) if before > 0 else len(entries)
     begin = max(end - _PAGE, 0)
     changes = [
