@@ -107,7 +107,7 @@ def fill_disk(club, ana, secret):
     until(lambda: not any("private?" in file.read_text() for file in store.glob("people/texts/*")))
     test_full_disk.fill(club.disk)
     club.ana.run("dcnr people remove Eve")
-    club.ana.run("dcnr documents remove season.md")
+    club.ana.run("dcnr documents remove season.md --yes")
     with suppress(RequestFailed):  # The index is deleted if there is no room to rewrite it.
         assert "Heron Cup" not in json.dumps(ben.call("search", query="When is the Heron Cup?")["sources"])
     test_full_disk.fill(club.disk)

@@ -200,7 +200,7 @@ def remove(
     names: Annotated[
         list[str], typer.Argument(help="Numbers, names or folders, as `dcnr documents list` or `history` shows them.")
     ],
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask in a terminal.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask before other versions are deleted too.")] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
@@ -211,10 +211,12 @@ def remove(
     with open_client(network) as net:
         documents, versions = net.documents(), net.document_history()
         meant = dict.fromkeys(version for name in names for version in _to_remove(name, documents, versions))
-        for version in meant:
-            along = ", ".join(str(_Version.of(other)) for other in net.document_history(version.id))
+        going = {version: list(map(_Version.of, net.document_history(version.id))) for version in meant}
+        for version, others in going.items():
+            along = ", ".join(map(str, others))
             warn(f"This deletes {version}{along and ', with its other versions '}{along}.")
-        if sys.stdin.isatty() and not yes and not agrees("Nothing can bring that back. Delete it?"):
+        must_ask = any(going.values()) and sys.stdin.isatty() and not yes
+        if must_ask and not agrees("Nothing can bring that back. Delete it?"):
             raise typer.Exit(1)
         delete_search_index()
         for version in meant:
@@ -242,13 +244,13 @@ def _meant[Listed: (DocumentInfo, _Version)](
 ) -> list[Listed]:
     """Returns the document with this number or name, or those in this folder. Raises :class:`UnknownName`."""
     name = Path(given).as_posix()
-    numbered = [
+    numbered: list[Listed] = [
         document
         for document in documents
         if given in (str(document.number), document.id, f"{document.name} #{document.number}")
     ]
-    inside = [document for document in documents if document.name.startswith(f"{name}/")]
-    named = [document for document in documents if document.name == name] or [
+    inside: list[Listed] = [document for document in documents if document.name.startswith(f"{name}/")]
+    named: list[Listed] = [document for document in documents if document.name == name] or [
         document for document in documents if document.name.endswith(f"/{name}")
     ]
     meanings = (*numbered, *named, *inside[:1])  # One document stands for its folder.

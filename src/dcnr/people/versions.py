@@ -195,7 +195,7 @@ def returning(state: Submissions, person: str) -> list[Submission]:
     """Returns the versions of the history that come back when all of a person's uploads are withdrawn."""
     lineages = (state.lineages[current.lineage] for current in state.documents.values() if current.author == person)
     left = ([version for version in lineage if version.author != person] for lineage in lineages)
-    return [version for lineage in left for version in state.history.candidates(lineage)[:1]]
+    return [candidates[0] for candidates in map(state.history.candidates, left) if candidates]
 
 
 def is_last_left(state: Submissions, version: Submission) -> bool:

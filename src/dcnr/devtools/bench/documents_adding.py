@@ -34,7 +34,7 @@ def _write_files(folder: Path, count: int) -> None:
         file = folder / str(number // _FOLDER_FILES) / f"{number}.md"
         file.parent.mkdir(parents=True, exist_ok=True)
         sections = (f"## Part {part}\n\n{next(texts)}.\n" for part in range(_SECTIONS))
-        file.write_text("\n".join((f"# Document {number}\n", *sections)), encoding="utf-8")
+        file.write_text("\n".join((f"# Document {number}\n", *sections)), encoding="utf-8", newline="\n")
 
 
 async def _add_correction(address: str, author: str, reviewers: list[str]) -> None:
@@ -68,7 +68,17 @@ def _added(count: int) -> tuple[dict[str, float], float]:
 
         servers = {"orchestrator": network.orchestrators[0].pid, "gateway": gateway.pid}
         before, children_s = {name: cpu_seconds([pid]) for name, pid in servers.items()}, _children_s()
-        command = [sys.executable, "-m", LocalNetwork.main, "documents", "add", files, "--network", network.address]
+        command = [
+            sys.executable,
+            "-P",
+            "-m",
+            LocalNetwork.main,
+            "documents",
+            "add",
+            str(files),
+            "--network",
+            network.address,
+        ]
         environment = os.environ | {"XDG_STATE_HOME": str(bed.folder / "state")}
         subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=True)
         if (indexed := questioner.wait_for_index()["documents"]) != count + 1:

@@ -1,10 +1,10 @@
-// The report of a page's last action. Only the newest one is shown, because a later action may make an earlier one untrue.
+// The report of a page's last action. Only the newest is shown, because an action may make earlier reports untrue.
 
 import { useEffect, useState } from "./vendor/htm-preact.js";
 
 const setters = new Set();
 
-// Like `useState(null)`, but setting a report clears those of all other components.
+// Like `useState(null)`, but setting a report clears all others on the page.
 export function useReport() {
   const [report, setReport] = useState(null);
   useEffect(() => {

@@ -54,7 +54,7 @@ export default {
   },
   "failure.overtaken_document_replaced": {
     en: "Somebody has replaced this document meanwhile, so nothing was changed. Look at that version first.",
-    de: "Jemand hat dieses Dokument inzwischen ersetzt, deshalb wurde nichts geändert. Sieh dir zuerst diese Fassung an.",
+    de: "Jemand hat dieses Dokument inzwischen ersetzt. Es wurde nichts geändert. Sieh dir zuerst diese Fassung an.",
   },
   "failure.overtaken_document_retired": {
     en: "This document has gone into the history meanwhile. Nothing was changed.",
@@ -62,6 +62,6 @@ export default {
   },
   "failure.overtaken_document_changed": {
     en: "This document has changed meanwhile, so nothing was changed. Look at it again.",
-    de: "An diesem Dokument hat sich inzwischen etwas getan, deshalb wurde nichts geändert. Sieh es dir noch einmal an.",
+    de: "An diesem Dokument hat sich inzwischen etwas getan. Es wurde nichts geändert. Sieh es dir noch einmal an.",
   },
 };

@@ -169,7 +169,12 @@ function AllDocuments({ me }) {
       ${
         removing &&
         html`
-          <${Removal} document=${removing} onRemoved=${setReport} onChanged=${load} onClose=${() => setRemoving(null)} />`
+          <${Removal}
+            document=${removing}
+            onRemoved=${setReport}
+            onChanged=${load}
+            onClose=${() => setRemoving(null)}
+          />`
       }
     <//>
     ${list && !me.nobody && html`<${Upload} me=${me} list=${list} onChanged=${load} />`}`;
