@@ -271,7 +271,7 @@ async def test_the_versions_that_a_takeover_has_missed_replace_their_document_wh
 
     text = edition(0, 0)["text"].replace("a.md", "first.md").encode()
     first = json.loads((await store.call(m.AddDocument(text=text))).json)["id"]
-    official = edition(1, store.site.unix_s() + 1, [first]) | {"by_organizer": store.ids["ida"]}
+    official = edition(1, store.site.unix_s() + 1, {"id": first}) | {"by_organizer": store.ids["ida"]}
     await store.deliver(official, {"do": "erase", "id": first})
     assert await listed() == [("a.md", True)]
     await store.deliver(edition(2, store.site.unix_s()) | {"person": store.ids["jan"], "succeeds": official["id"]})
