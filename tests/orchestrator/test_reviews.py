@@ -98,6 +98,19 @@ def test_an_organizers_removal_as_private_has_the_same_effect_also_after_a_plain
     assert outcome(club.review("Cem", submitted(club, example("Who has the keys?")))) == "submission_private"
 
 
+def test_a_rejection_as_private_takes_out_the_corrections_that_have_a_copy_of_the_conversation():
+    club = Club()
+    bad_answer = submitted(club, replace(example(), chosen=""))
+    correction = submitted(club, replace(example(answer="Ask at the bar."), corrects=bad_answer), key="Cem")
+    club.review("Dan", correction)
+    is_usable = freeze(club)
+    submitted(club, replace(example(answer="Write a letter."), corrects=bad_answer), key="Ana")
+    reject_as_private(club, bad_answer)
+    assert (club.served(), club.trained(), is_usable(), club.to_review("Dan")) == ([], [], False, None)
+    club.organize(m.ModerateSubmission(submission=correction, action="reopen"))
+    assert club.to_review("Dan")["id"] == correction
+
+
 def test_the_text_of_a_reason_makes_no_rejection_private():
     club = Club()
     id = submitted(club, example())

@@ -216,6 +216,7 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         Directory._record,
         Directory._advance_erasure,
         Submissions._erase,
+        Submissions._reject_as_private,
         Submissions._take_out,
         Submissions._move,
         Submissions._expire,
@@ -229,4 +230,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (12, "20a479831870")
+    assert (SNAPSHOT_FORMAT, digest) == (13, "2f4cb056ab70")

@@ -14,7 +14,7 @@ from dcnr.people.log import Entry
 from dcnr.people.submissions import Submissions
 
 _MARK_DIGITS = 6
-"""Length of a mark. The log is never erased, so a mark is too short to single out a guessed sentence among millions."""
+"""Length of a mark. It is short because the log is never erased: one in 17 million sentences has the same mark."""
 _LOGGED_MARKS = 32
 """Most marks that the log keeps of one submission. The lowest ones are a random sample."""
 _TELLING_CHARACTERS = 12

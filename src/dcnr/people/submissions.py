@@ -364,8 +364,8 @@ class Submissions(LogState):
     def _apply(self, entry: Entry) -> None:
         try:
             self._change(entry)
-            for id, marks in entry.get("private", {}).items():
-                self._take_out(self.by_id[id], marks, entry)
+            if "private" in entry:
+                self._reject_as_private(entry)
         finally:
             while self._unsettled:
                 self._settle(*self._unsettled.popitem())
@@ -493,14 +493,23 @@ class Submissions(LogState):
             self.by_author[submission.author].pop(submission.id, None)
             self._become(submission, WITHDRAWN)
 
-    def _take_out(self, submission: Submission, marks: list[str], entry: Entry) -> None:
+    def _reject_as_private(self, entry: Entry) -> None:
+        """Takes out an entry's ``private`` submissions, and their corrections, which have a copy of the conversation."""
+        for id, marks in entry["private"].items():
+            self._take_out(self.by_id[id], marks)
+        oldest = min(self.by_id[id].number for id in entry["private"])
+        for later in self.all[oldest:]:
+            if later.corrects in entry["private"] and later.id not in self.private:
+                self._take_out(later, [])
+        if entry["do"] == "review":
+            self.by_id[entry["id"]].entries.append(self.position)
+            self.by_id[entry["id"]].reviews[entry["person"]] = False
+
+    def _take_out(self, submission: Submission, marks: list[str]) -> None:
         """Rejects a submission for private information, whatever its reviews say."""
         self.private[submission.id] = marks
         if submission.status != WITHDRAWN:
             self._become(submission, REJECTED)
-        if entry["do"] == "review":
-            submission.entries.append(self.position)
-            submission.reviews[entry["person"]] = False
 
     def _erase(self, person: str) -> None:
         self.erased_at = self.position
