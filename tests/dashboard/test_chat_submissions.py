@@ -84,6 +84,28 @@ async def the_status_follows_the_review(page, orchestrator):
     await shows(page, "Your answer. Your submission: Rejected.")
 
 
+async def a_cancel_spares_what_another_tab_has_confirmed(page, orchestrator):
+    await answered(page, "Three?")
+    await write(page, "In two tabs")
+    other = await page.context.new_page()
+    await other.goto(page.url)
+    await press(other, "Continue your answer")
+    held = asyncio.Queue()
+    await page.route("**/api/v1/submissions", held.put_nowait, times=1)
+    await press(page, "Submit")
+    await held.get()
+    await press(other, "Submit")
+    await other.get_by_role("dialog").wait_for(state="detached")
+    await other.close()
+    await shows(page, "Your answer. Submitted for review.")
+    await page.route("**/submissions/cancel", lambda route: route.abort())  # A cancellation would stay in the storage.
+    await page.reload()
+    assert not await page.evaluate(
+        "Object.keys(localStorage).some((name) => /^dcnr-(canceled|unconfirmed)/.test(name))"
+    )
+    assert "In two tabs" in submitted(orchestrator)
+
+
 async def a_long_question_is_promised_nothing(page):
     await press(page, "New chat")
     await answered(page, "Why? " * 101)
@@ -94,15 +116,16 @@ async def a_long_question_is_promised_nothing(page):
     assert await page.get_by_label("Make it the community's answer").count() == 0
 
 
-async def test_the_chat_says_what_has_become_of_a_correction():
+async def test_the_chat_says_what_has_become_of_a_correction(tmp_path):
     calls = Calls()
     for name in ("Eve", "Max"):
         calls.orchestrator.ask(confirm(name))
     async with (
         served(Model(context=4096, piece_tokens=50), KEYED, Watched(), calls) as url,
-        browser(viewport=PHONE) as page,
+        browser(viewport=PHONE, profile=tmp_path) as page,
     ):
         await page.goto(f"{url}/#key={MAX}")
         await a_discarded_correction_is_not_stored(page, calls.orchestrator)
         await the_status_follows_the_review(page, calls.orchestrator)
+        await a_cancel_spares_what_another_tab_has_confirmed(page, calls.orchestrator)
         await a_long_question_is_promised_nothing(page)

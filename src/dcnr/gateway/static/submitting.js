@@ -4,16 +4,26 @@
 
 import { storage } from "./drafts.js";
 import { send, usePolling } from "./live.js";
-import { useEffect, useLayoutEffect, useRef } from "./vendor/htm-preact.js";
+import { useEffect, useLayoutEffect, useState } from "./vendor/htm-preact.js";
 
 // Each storage item with this prefix has ids that are to be withdrawn.
 const prefixOf = (me) => `dcnr-canceled/${me.person}/`;
+// Each one with this prefix has those that an open dialog, in any tab, has sent without getting a confirmation.
+const unconfirmedPrefixOf = (me) => `dcnr-unconfirmed/${me.person}/`;
 const canceledIds = (me) => storage.names(prefixOf(me)).flatMap(storage.get);
 
 async function withdrawCanceled(me) {
   for (const item of storage.names(prefixOf(me))) {
     await send("api/v1/submissions/cancel", { submissions: storage.get(item) ?? [] }, { once: true });
     storage.set(item);
+  }
+}
+
+// Keeps every dialog from withdrawing these ids: the same text has the same id, whichever tab has submitted it.
+function markConfirmed(me, ids) {
+  for (const item of [prefixOf(me), unconfirmedPrefixOf(me)].flatMap(storage.names)) {
+    const left = storage.get(item)?.filter((id) => !ids.includes(id));
+    storage.set(item, left?.length ? left : undefined);
   }
 }
 
@@ -33,12 +43,12 @@ export function useCanceledSubmissions(me) {
 // Returns `submit(write, path, body)` for a dialog, which is like `write` of `useWrite`. What has not been confirmed
 // when the dialog or the page is gone counts as canceled.
 export function useSubmit(me) {
-  const unconfirmed = useRef(new Set()).current;
+  const [item] = useState(() => unconfirmedPrefixOf(me) + Math.random());
   useLayoutEffect(() => {
     function cancel() {
-      const ids = [...unconfirmed];
-      if (!ids.length) return;
-      unconfirmed.clear();
+      const ids = storage.get(item);
+      if (!ids) return;
+      storage.set(item);
       storage.set(prefixOf(me) + ids[0], ids);
       tryWithdrawing(me);
     }
@@ -55,9 +65,9 @@ export function useSubmit(me) {
       await withdrawCanceled(me); // The same text then gets another id.
       planned = await write(`${path}/ids`, body);
     }
-    for (const id of planned.unknown) unconfirmed.add(id);
+    if (planned.unknown.length) storage.set(item, [...new Set([...(storage.get(item) ?? []), ...planned.unknown])]);
     const reply = await write(path, { ...body, seen: planned.submissions });
-    for (const id of reply.submissions) unconfirmed.delete(id);
+    markConfirmed(me, reply.submissions);
     return reply;
   };
 }
