@@ -108,6 +108,16 @@ async def revise_own(page, club, ids):
     await row(QUESTIONS[4]).get_by_text("Approved").wait_for()
 
 
+async def upload_private_again(page, club):
+    text = "Call Lena on 0171 555 123. She is at home after six."
+    id = club.ask(m.UploadDocument(key=MAX, text=read("lena.md", text).to_bytes()))["id"]
+    club.ask(m.ReviewSubmission(key="Cem", submission=id, private=True))
+    file = {"name": "phones.md", "mimeType": "text/markdown", "buffer": f"{text} Thanks.".encode()}
+    await page.locator("input[name=file]").set_input_files(file)
+    await page.locator("form:has(input[name=file]) button").click()
+    await shows(page, "repeats one that was rejected as private")
+
+
 async def moderate(page, club):
     def in_use():
         return [info.name for info in club.ask(m.ListDocuments()).documents]
@@ -154,3 +164,6 @@ async def test_reviewers_authors_and_organizers_are_told_what_has_happened():
         await page.evaluate("localStorage.clear()")
         await visit(EVE, "organize/documents")
         await moderate(page, club)
+        await page.evaluate("localStorage.clear()")
+        await visit(MAX, "documents")
+        await upload_private_again(page, club)

@@ -231,6 +231,7 @@ export function Rating({ me, draft, messages, rating, corrects, onClose }) {
 }
 
 export function thanks(reply) {
+  if (reply.private) return t("examples.still_private");
   if (!reply.new) return t("share.duplicate");
   const submitted = t(reply.approvals ? "share.submitted_for_review" : "share.submitted", { count: reply.new });
   return [submitted, reply.waiting && t("share.waits"), t("share.thanks")].filter(Boolean).join(" ");

@@ -76,7 +76,7 @@ function Writing({ me, editing, onDone }) {
     setOffer(await preview(me, file));
   });
   const [close, closing] = useWrite(async (write, reply) => {
-    setSaid(reply.private ? t("examples.still_private") : thanks(reply));
+    setSaid(thanks(reply));
     // The earlier version is only deleted once the new one is stored. If that fails, the form stays for another try.
     if (offer.typed && editing && reply.submissions[0] !== editing.id)
       await write("api/v1/submissions/withdraw", { submission: editing.id, seen: editing.seen }).catch((error) => {

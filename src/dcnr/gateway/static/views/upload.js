@@ -24,6 +24,7 @@ const Audience = ({ trustedOnly }) => html`
 function outcomeOf(reply) {
   const { name, status, outcome, replaced, previous } = reply;
   if (outcome === "already" && !previous) return t("upload.duplicate", { name, status: statusOf(reply)[1] });
+  if (status === "rejected") return t("examples.still_private"); // Nothing else rejects a new upload.
   if (status === "pending") return t(replaced ? "versions.pending" : "upload.pending", { name });
   return t(replaced ? "versions.replaced" : "upload.added", { name }) + keptBy(reply);
 }
