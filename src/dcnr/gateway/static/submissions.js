@@ -4,7 +4,8 @@ import { useWrite } from "./actions.js";
 import { Dialog, Goes } from "./dialogs.js";
 import { useDraft } from "./drafts.js";
 import { Failure, failure } from "./failures.js";
-import { usePolling } from "./live.js";
+import { ask, usePolling } from "./live.js";
+import { useNewest } from "./loading.js";
 import { Search, useSome } from "./parts.js";
 import { Example, publicNotice } from "./sharing.js";
 import { Quotation } from "./sources.js";
@@ -35,12 +36,23 @@ const REASONS = [
 const REASON_CHARACTERS = 470; // With the longest of `REASONS`, that is below the server's limit.
 const PASSAGES_AT_ONCE = 10;
 const TITLE_CHARACTERS = 100;
+const FOLLOWED_MOST = 50; // As many ids as the gateway takes.
 
 // Returns the tone and the text of a submission's status.
 export function statusOf({ status, detail, unanswered, private: isPrivate }) {
   if (isPrivate && status === "rejected") return PRIVATE;
   if (detail === "changed") return CHANGED;
   return STATUS[unanswered ? "unanswered" : detail] ?? STATUS[status];
+}
+
+// Polls the present state of the last of these submissions, unless that is `paused`. Returns the known ones by id.
+export function useStatuses(ids, paused) {
+  const [known, follow] = useNewest();
+  const query = encodeURIComponent(ids.slice(-FOLLOWED_MOST).join());
+  const load = async () => (await (await ask(`api/v1/submissions/status?ids=${query}`)).json()).submissions;
+  const unchanged = (old) => old;
+  usePolling(() => query && !paused && follow(load().catch(() => unchanged)), [query, paused]);
+  return known;
 }
 
 // Names a submission of a list by its file or its question, or by its number if its text is gone.
@@ -147,8 +159,7 @@ export const Submission = ({ one, actions, children }) => html`
 // and follows the server if it is `polled`.
 // Returns the first page with all submissions so far, the end of the list, and a function that loads those anew.
 export function usePages(fetchPage, inputs, { polled = true } = {}) {
-  const [{ list, error }, setState] = useState({});
-  const newest = useRef(0);
+  const [{ list, error }, follow] = useNewest();
   // A timer or a running action may hold the returned function from an earlier render.
   const reload = useRef();
   async function pagesAfter(old, least) {
@@ -159,13 +170,12 @@ export function usePages(fetchPage, inputs, { polled = true } = {}) {
     const grown = { ...page, ...old, more: page.more, submissions: [...shown, ...added] };
     return grown.more && added.length && grown.submissions.length < least ? pagesAfter(grown, least) : grown;
   }
-  async function load(old, least = 0, kept = old) {
-    const request = ++newest.current;
-    const outcome = await pagesAfter(old, least).then(
+  function load(old, least = 0, kept = old) {
+    const outcome = pagesAfter(old, least).then(
       (grown) => ({ list: grown }),
       (error) => ({ list: kept, error }),
     );
-    if (request === newest.current) setState(outcome);
+    return follow(outcome);
   }
   reload.current = () => load(undefined, list?.submissions.length, list);
   // Polling also calls at once. That call is skipped, because it comes before this effect's first load has ended.

@@ -2,11 +2,11 @@
 
 import { Failure } from "../failures.js";
 import { send } from "../live.js";
+import { useLoaded } from "../loading.js";
 import { Card, Empty } from "../parts.js";
 import { rich, t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
 import { dayAndTime } from "../words.js";
-import { useLoaded } from "./organize/parts.js";
 
 const SENTENCES = {
   add: "changes.add",

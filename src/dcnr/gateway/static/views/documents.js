@@ -4,12 +4,13 @@ import { useWrite } from "../actions.js";
 import { Confirm } from "../dialogs.js";
 import { Details, Failure } from "../failures.js";
 import { key, PASSAGE_LINK, send, useAction } from "../live.js";
+import { useFetched } from "../loading.js";
 import { Card, Empty, useSome } from "../parts.js";
 import { useReport } from "../report.js";
 import { Sources } from "../sources.js";
 import { Corrections, DocumentText, keptBy, statusOf } from "../submissions.js";
 import { t } from "../texts.js";
-import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
+import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { documentDate, moment, number } from "../words.js";
 import { LinkedPassage } from "./passage.js";
 import { nameOf, Upload } from "./upload.js";
@@ -121,25 +122,9 @@ export function Removal({ document, onRemoved, onChanged, onClose }) {
     <//>`;
 }
 
-// Returns what `fetch` has last returned, its error, and a function that calls it again. A late reply is ignored.
-// Lists of documents can be long, so they are not polled.
-export function useFetched(fetch) {
-  const [answer, setAnswer] = useState({});
-  const newest = useRef(0);
-  async function reload() {
-    const request = ++newest.current;
-    const outcome = await fetch().then(
-      (data) => ({ data }),
-      (error) => ({ error }),
-    );
-    if (request === newest.current) setAnswer(({ data }) => ({ data, ...outcome }));
-  }
-  useEffect(() => void reload(), []);
-  return [answer.data, answer.error, reload];
-}
-
 function AllDocuments({ me }) {
-  const [list, error, load] = useFetched(() => send("api/v1/documents"));
+  // Lists of documents can be long, so they are not polled.
+  const [{ data: list, error }, load] = useFetched(() => send("api/v1/documents"));
   const [removing, setRemoving] = useState(null);
   const [report, setReport] = useReport();
   const [shown, more] = useSome([...(list?.documents ?? [])].reverse(), 20);

@@ -4,6 +4,7 @@ import { useWrite } from "../actions.js";
 import { Confirm } from "../dialogs.js";
 import { Failure } from "../failures.js";
 import { send } from "../live.js";
+import { useLoaded } from "../loading.js";
 import { copy } from "../markdown.js";
 import { reportProposals } from "../navigation.js";
 import { Asked, Card } from "../parts.js";
@@ -11,7 +12,6 @@ import { linkAddress, newNonce } from "../secret-link.js";
 import { Waits } from "../standbys.js";
 import { t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
-import { useLoaded } from "./organize/parts.js";
 
 const ID_DIGITS = 12;
 const SYSTEMS = { posix: t("lending.posix"), windows: t("lending.windows"), installed: t("lending.installed") };

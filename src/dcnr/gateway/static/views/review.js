@@ -4,15 +4,15 @@ import { useWrite } from "../actions.js";
 import { DocumentChanges, PassageChanges } from "../comparison.js";
 import { useDraft } from "../drafts.js";
 import { Failure } from "../failures.js";
-import { send, useAction, usePolling } from "../live.js";
+import { send, useAction } from "../live.js";
 import { reportWaiting } from "../navigation.js";
 import { Card, Empty } from "../parts.js";
 import { Correction, thanks } from "../sharing.js";
 import { Passages } from "../sources.js";
 import { Waits } from "../standbys.js";
-import { Content, Corrections, Reason, Submission, statusOf, titleOf, usePages } from "../submissions.js";
+import { Content, Corrections, Reason, Submission, statusOf, titleOf, usePages, useStatuses } from "../submissions.js";
 import { t } from "../texts.js";
-import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/htm-preact.js";
+import { html, useEffect, useLayoutEffect, useState } from "../vendor/htm-preact.js";
 import { moment, number } from "../words.js";
 
 const UNDOABLE = 5;
@@ -82,14 +82,8 @@ function verdictOf(approve, isDocument) {
 
 // The person's last reviews. The browser keeps no text of these submissions, because their authors may withdraw it.
 function Recent({ recent, busy, onUndo }) {
-  const [present, setPresent] = useState({});
-  const newest = useRef(0);
-  async function load() {
-    const request = ++newest.current;
-    const reply = await send(`api/v1/submissions/status?ids=${recent.map(({ id }) => id)}`).catch(() => null);
-    if (reply && request === newest.current) setPresent(reply.submissions);
-  }
-  usePolling(() => busy || load(), [JSON.stringify(recent), busy]);
+  const ids = recent.map(({ id }) => id);
+  const present = useStatuses(ids, busy);
   const row = ({ id, approve, reason, isDocument, unixS }, submission) => html`
     <div key=${id} class="row spread recent">
       <div class="said">

@@ -4,10 +4,11 @@ import { useWrite } from "../actions.js";
 import { Confirm } from "../dialogs.js";
 import { Failure } from "../failures.js";
 import { send } from "../live.js";
+import { useFetched } from "../loading.js";
 import { Card, Empty, useSome } from "../parts.js";
 import { useSubmit } from "../submitting.js";
 import { t } from "../texts.js";
-import { html, useEffect, useState } from "../vendor/htm-preact.js";
+import { html, useState } from "../vendor/htm-preact.js";
 import { moment } from "../words.js";
 
 const QUESTIONS_AT_ONCE = 5;
@@ -40,16 +41,8 @@ export function SubmitQuestion({ me, question }) {
 // The list is loaded anew when `changes` is another value. `onChange`, which is called after a question is dismissed,
 // has to see to that.
 export function Unanswered({ changes, onChange }) {
-  const [{ data, error }, setAnswer] = useState({});
+  const [{ data, error }] = useFetched(() => send("api/v1/unanswered/search", {}, { once: true }), [changes]);
   const questions = data?.questions;
-  useEffect(() => {
-    const loading = new AbortController();
-    send("api/v1/unanswered/search", {}, { once: true, signal: loading.signal }).then(
-      (data) => loading.signal.aborted || setAnswer({ data }),
-      (error) => loading.signal.aborted || setAnswer({ error }),
-    );
-    return () => loading.abort();
-  }, [changes]);
   const [dismiss, dismissing] = useWrite(async (write, { submissions }) => {
     try {
       for (const submission of submissions)

@@ -3,16 +3,17 @@
 import { Confirm } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
 import { send } from "../../live.js";
+import { useFetched, useLoaded } from "../../loading.js";
 import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
 import { useReport } from "../../report.js";
 import { Corrections, Notice } from "../../submissions.js";
 import { t } from "../../texts.js";
 import { html, useRef, useState } from "../../vendor/htm-preact.js";
-import { describeVersion, Listed, Removal, useFetched } from "../documents.js";
+import { describeVersion, Listed, Removal } from "../documents.js";
 import { Moderation } from "../moderation.js";
 import { nameOf, Upload, Uploaded, useUpload } from "../upload.js";
 import { History } from "./history.js";
-import { organize, useLoaded } from "./parts.js";
+import { organize } from "./parts.js";
 
 const DOCUMENTS_AT_ONCE = 10;
 const NAMED_CORRECTIONS = 3;
@@ -157,7 +158,7 @@ async function fetchDocuments() {
 
 function View({ me }) {
   const [summary, reloadSummary] = useLoaded(() => organize("documents"));
-  const [data, error, load] = useFetched(fetchDocuments);
+  const [{ data, error }, load] = useFetched(fetchDocuments);
   const reload = () => Promise.all([load(), reloadSummary()]);
   return html`
     <${Waiting} summary=${summary.data} />

@@ -4,12 +4,13 @@ import { useWrite } from "../../actions.js";
 import { Dialog } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
 import { useAction } from "../../live.js";
+import { useLoaded } from "../../loading.js";
 import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
 import { Corrections } from "../../submissions.js";
 import { t } from "../../texts.js";
 import { html, useState } from "../../vendor/htm-preact.js";
 import { dayAndTime } from "../../words.js";
-import { decide, organize, useLoaded } from "./parts.js";
+import { decide, organize } from "./parts.js";
 
 const PEOPLE_AT_ONCE = 20;
 const OBSTACLES = {

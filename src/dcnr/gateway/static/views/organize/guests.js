@@ -3,11 +3,12 @@
 import { useWrite } from "../../actions.js";
 import { Dialog } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
+import { useLoaded } from "../../loading.js";
 import { Asked, Card, Search, useSome } from "../../parts.js";
 import { t } from "../../texts.js";
 import { html, useState } from "../../vendor/htm-preact.js";
 import { Machine } from "../lending.js";
-import { decide, organize, useLoaded } from "./parts.js";
+import { decide, organize } from "./parts.js";
 
 const AT_ONCE = 8;
 

@@ -1,13 +1,14 @@
 // The organizers' section for health: what is wrong, who answers, the second copy, disks, certificates and versions.
 
 import { Details } from "../../failures.js";
+import { useLoaded } from "../../loading.js";
 import { Asked, Card, useSome } from "../../parts.js";
 import { locale, t } from "../../texts.js";
 import { html } from "../../vendor/htm-preact.js";
 import { bytes, dayAndTime } from "../../words.js";
 import { Cleanup } from "./cleanup.js";
 import { Guests } from "./guests.js";
-import { organize, useLoaded } from "./parts.js";
+import { organize } from "./parts.js";
 
 const MACHINES_AT_ONCE = 8;
 const NAMES_MOST = 5;

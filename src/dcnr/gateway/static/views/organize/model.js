@@ -3,12 +3,13 @@
 import { useWrite } from "../../actions.js";
 import { Confirm } from "../../dialogs.js";
 import { Details, Failure, failure } from "../../failures.js";
+import { useLoaded } from "../../loading.js";
 import { Asked, Card, Facts } from "../../parts.js";
 import { newNonce } from "../../secret-link.js";
 import { locale, t } from "../../texts.js";
 import { html, useMemo, useState } from "../../vendor/htm-preact.js";
 import { Fate, Result } from "../tally.js";
-import { organize, useLoaded } from "./parts.js";
+import { organize } from "./parts.js";
 
 // From so many examples on, some are held out as test questions for the vote.
 const ENOUGH_EXAMPLES = 20;

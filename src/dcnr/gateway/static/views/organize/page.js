@@ -1,6 +1,7 @@
 // The organizers' page: what needs attention, and the sections in which it is done.
 
 import { Failure } from "../../failures.js";
+import { useLoaded } from "../../loading.js";
 import { Asked, Card, Empty } from "../../parts.js";
 import { Waits } from "../../standbys.js";
 import { t } from "../../texts.js";
@@ -9,7 +10,6 @@ import documents from "./documents.js";
 import erasure from "./erasure.js";
 import health from "./health.js";
 import model from "./model.js";
-import { useLoaded } from "./parts.js";
 import people from "./people.js";
 
 // A section has a `route` below `#/organize/`, a `title`, a line of `help`, and a `View` that gets the profile as `me`.

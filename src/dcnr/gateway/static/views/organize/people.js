@@ -3,13 +3,14 @@
 import { useWrite } from "../../actions.js";
 import { Confirm } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
+import { useLoaded } from "../../loading.js";
 import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
 import { linkAddress, newNonce } from "../../secret-link.js";
 import { t } from "../../texts.js";
 import { html, useState } from "../../vendor/htm-preact.js";
 import { dayAndTime } from "../../words.js";
 import { JoinLinks, NewLink } from "./links.js";
-import { decide, organize, useLoaded } from "./parts.js";
+import { decide, organize } from "./parts.js";
 
 const PEOPLE_AT_ONCE = 20;
 
