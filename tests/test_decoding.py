@@ -48,6 +48,23 @@ def test_without_a_label_that_fits_the_encoding_is_guessed(label: str) -> None:
     assert decoded(POLISH.encode("cp1250"), label) == (POLISH, "its encoding was guessed as cp1250")
 
 
+@pytest.mark.parametrize(
+    ("names", "encoding"),
+    [
+        ("José Muñoz,Zoë Müller", "cp1252"),
+        ("Iñaki Peña,Begoña Núñez", "cp1252"),
+        ("João Simões,Hélène Côté", "cp1252"),
+        ("Anna Kamińska,Paweł Wójcik", "cp1250"),
+        ("Ana Babić,Ivan Kovačević", "cp1250"),
+        ("Răzvan Roşu,Călin Sârbu", "cp1250"),
+    ],
+)
+@pytest.mark.parametrize("rest", [";60", ";office@example.org;2026-03-17;DE89370400440532013000;active member"])
+def test_a_short_list_of_names_keeps_its_letters(names: str, encoding: str, rest: str) -> None:
+    text = "".join(f"{name}{rest}\r\n" for name in names.split(","))
+    assert decoded(text.encode(encoding))[0] == text
+
+
 def test_damaged_utf8_is_not_taken_for_an_older_encoding() -> None:
     data = "Größe\n".encode() + b"\xff"
     with pytest.raises(InvalidData, match=r"line 2: found the byte 0xff.*save it as UTF-8"):

@@ -28,6 +28,11 @@ _CHANCE_CHARACTERS = 4
 """So few characters in one of :data:`_LIKE_UTF8` may be valid UTF-8 by chance, so their label is trusted."""
 _CHARACTERS_PER_NUL = 30
 """A decoded file with several NULs, more than one in this many characters, is binary."""
+_WESTERN = "cp1252"
+_WESTERN_PRIOR = 0.01
+"""Is added to the detector's confidence in Windows-1252, the most common of the old encodings. It decides only where
+no language fits, as in a list of names: the confidence in prose is about ten times as high."""
+_CELL_END = re.compile(rb"\t|[,;](?! )")
 _CONTROL = re.compile(rb"[\x00-\x08\x0e-\x1a\x1c-\x1f]")
 _END_OF_DOS_FILE = b"\x1a"
 _JIS_RUN = re.compile(rb"\x1b(\$[@B]|\([BJI])([^\x1b]*)")
@@ -112,7 +117,8 @@ def has_control(data: bytes) -> bool:
 def _scan(blocks: Iterable[bytes]) -> tuple[int, int, bytes]:
     """Reads a file as UTF-8. Returns the numbers of its non-ASCII characters and of its invalid bytes, and a sample.
 
-    The sample has only lines that are not ASCII, however far apart they are, because the others fit every encoding.
+    The sample has only the lines and cells that are not ASCII, however far apart they are. The others fit every
+    encoding, and would dilute the evidence.
     """
     decoder = codecs.getincrementaldecoder(UTF8)("ignore")
     characters = invalid_bytes = 0
@@ -124,15 +130,17 @@ def _scan(blocks: Iterable[bytes]) -> tuple[int, int, bytes]:
         characters += len(text) - len(text.encode("ascii", "ignore"))
         invalid_bytes += len(block) - len(text.encode())
         if invalid_bytes and len(sample) < SAMPLE_BYTES:
-            sample += b"".join(line for line in block.splitlines(keepends=True) if not line.isascii())
+            cells = (cell for line in block.splitlines() if not line.isascii() for cell in _CELL_END.split(line))
+            sample += b"".join(cell + b"\n" for cell in cells if not cell.isascii())
     return characters, invalid_bytes, bytes(sample)
 
 
 def _detected(sample: bytes) -> str:
     import chardet  # It takes longer to import than most files take to read.
 
-    guess = chardet.detect(
+    guesses = chardet.detect_all(
         sample,
+        ignore_threshold=True,
         # The code pages of DOS, classic Mac OS and ISO 8859 would win against Windows-1252 in many short files.
         encoding_era=chardet.EncodingEra.MODERN_WEB,
         max_bytes=SAMPLE_BYTES,
@@ -140,7 +148,10 @@ def _detected(sample: bytes) -> str:
         compat_names=False,
         no_match_encoding=None,
     )
-    return guess["encoding"] or UTF8
+    best = max(
+        guesses, key=lambda guess: guess["confidence"] + (_WESTERN_PRIOR if guess["encoding"] == _WESTERN else 0)
+    )
+    return best["encoding"] or UTF8
 
 
 def _codec_of(label: str) -> str:
