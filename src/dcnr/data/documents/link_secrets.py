@@ -12,10 +12,15 @@ from urllib.parse import unquote
 from dcnr.data.documents.doubts import LEFT_OUT
 
 PERSONAL_LINKS = f"{LEFT_OUT}parts of links that may be personal"
+_OUTSIDE = r"\s<>\"()、。，；：！？（）「」『』【】《》"
+"""The characters that end an address."""
+_GLUED_PROSE = r"(?<=[a-z\d])[\u0e00-\u0eff\u3040-\u30ff\u4e00-\u9fff\uac00-\ud7a3](?!\w{0,40}+(?:\.[a-z]+)?[/?&=#])"
+"""The first letter after an address in Thai, Lao, Japanese, Chinese or Korean, which put no space there. If a
+separator follows soon, the letter is part of the address."""
 ADDRESS = re.compile(
-    r"(?i)(?<![\w@.-])(?:(?P<scheme>[a-z]{2,10}://)(?P<user>[^\s/?#]*@)?"
+    r"(?i)(?<![a-z\d_@.-])(?:(?P<scheme>[a-z]{2,10}://)(?P<user>[^\s/?#]*@)?"
     r"|(?=www\.|[a-z\d-]++(?:\.[a-z\d-]++)*?\.[a-z]{2,}[/?]))"
-    r"(?P<host>[^\s/?#<>\"()]++)(?P<rest>(?:[^\s<>\"()]|\([^\s<>\"()]*\))*+)"
+    rf"(?P<host>[^/?#{_OUTSIDE}]++)(?P<rest>(?:(?!{_GLUED_PROSE})[^{_OUTSIDE}]|\([^{_OUTSIDE}]*\))*+)"
 )
 """A web address, with or without its scheme."""
 _PART = re.compile(r"([/?#&;]*)([^/?#&;=]*)(=[^?#&;]*)?")
@@ -33,6 +38,7 @@ _SECRET_NAME = re.compile(
 """The names of parameters whose value is personal, whatever it looks like."""
 _PERSONAL_ACTION = re.compile(
     r"(?i)(?<![a-z])(unsub\w*|opt-?out|abmeld\w*|austragen|de?sabonn\w*|desinscri\w*|subscri(ption|ber)s?"
+    r"|afmeld\w*|uitschrijv\w*|disiscri\w*|descadastr\w*|baja|avregistr\w*|wypis\w*|odhlas\w*|odjav\w*"
     r"|preferences|reset|confirm\w*|verif\w*|activat\w*|log-?in|sign-?in"
     r"|magic\w*|o?auth|token|invite|rsvp|callback)(?![a-z])"
 )
