@@ -88,3 +88,19 @@ def test_a_header_that_rests_on_the_flag_alone_has_a_note(name):
 )  # fmt: skip
 def test_the_content_decides_how_many_rows_are_the_header(given, last):
     assert table(given)[-1].text == last
+
+
+@pytest.mark.parametrize("names", [("Pytanie", "Odpowiedź"), ("prompt", "output"), ("Vraag", "Antwoord", "Auteur")])
+@pytest.mark.parametrize("step", [1, -1])
+def test_words_above_questions_are_a_header_in_any_language(names, step):
+    records = ("Where are the boats?", "In the shed", "Ann"), ("Who has the key?", "The warden", "Ben")
+    header, *rows = (row[: len(names)][::step] for row in (names, *records))
+    expected = "\n".join(" | ".join(map("{}: {}".format, header, row)) for row in rows)
+    assert seen("a.csv", "\n".join(map(",".join, (header, *rows)))) == expected
+
+
+@pytest.mark.parametrize(
+    "data", ["Boats,In the shed\nWho rows?,Ann\nWho steers?,Ben", "Club,Riverside\nWhere?,Oxford\nWho?,Ann"]
+)
+def test_a_first_record_is_no_header_of_questions(data):
+    assert ": " not in seen("a.csv", data)

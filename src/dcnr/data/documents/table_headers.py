@@ -20,6 +20,9 @@ SAMPLE_ROWS = 50
 """Number of rows with which a possible header is compared."""
 WORD_SHAPES = frozenset(("Word", "word"))
 """The shapes of texts without digits."""
+_SHORT_NAME = re.compile(r"(\S+ )?\S*[^\s.?。？؟]")
+_QUESTION = re.compile(r"\S+ .+[?؟]|.+？")
+"""A question of several words. One word, such as "Where?", is rather the label of a form."""
 _CACHED_SHAPES = 1024
 _NUMBER_KIND = "9"
 _UNIT = re.compile(r"[(\[]\D+[)\]]|(in )?([€$£¥%]|EUR|USD|GBP|CHF|[Ee]uros?|[kcm]?[gml]|min|h|°[CF]|kWh?|m[²³])(/\w+)?")
@@ -184,6 +187,8 @@ def is_guessed_header(grid: list[Row]) -> bool:
     row, *below = grid[:SAMPLE_ROWS]
     if not row[0].text or any(map(is_column_name, _words(row))) or _is_series(row[-2].text, row[-1].text):
         return False
+    if _heads_questions(row, below):
+        return False
     for column, slot in enumerate(row):
         values = texts(filled([other[column] for other in below]))
         if not values or slot.text in values:
@@ -222,12 +227,22 @@ def _reads_as_header(row: Row, below: list[Row]) -> bool:
         return True
     if has_values(row) or is_value_word(row[1].text):
         return False
+    if _heads_questions(row, below):
+        return True
     values = texts(filled([other[1] for other in below]))
     if row[1].text not in values and len(set(values)) <= len(values) / 2:
         return bool(values)
     # The values of a key-value list are of several kinds, and those below a header are of one.
     columns = ([value_kind(slot.text) for slot in column if slot.text] for column in zip(*below, strict=True))
     return any(kinds.count(kind) > max(1, len(kinds) / 2) for kinds in columns for kind in kinds if kind)
+
+
+def _heads_questions(row: Row, below: list[Row]) -> bool:
+    """Whether a row has only names of one or two words, of which one stands above a column of questions."""
+    if not all(map(_SHORT_NAME.fullmatch, texts(row))):
+        return False
+    columns = zip(*map(texts, below), strict=True)
+    return any(sum(bool(_QUESTION.fullmatch(text)) for text in column) > len(column) / 2 for column in columns)
 
 
 def _has_data(row: Row, below: list[Row]) -> bool:
