@@ -149,3 +149,7 @@ def test_a_cited_date_is_not_the_documents_and_the_reverse():
 
 def test_marks_do_not_make_a_statement_new():
     assert statements_of(MARKED) == statements_of(CLAIM)
+
+
+def test_a_time_in_minutes_does_not_make_their_rest_a_quoted_mail():
+    assert ">" not in seen("a.txt", "At 18:30 the treasurer wrote:\n\nWe have no money.\n\nThe fee is now 80 euros.")

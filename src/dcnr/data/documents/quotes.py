@@ -18,7 +18,8 @@ _NO_MARK = re.compile(r"\s*>(\d|From )")
 """A comparison, or the escape of a mailbox file. Among quoted lines, it is a mark all the same."""
 _SEPARATOR = re.compile(rf"[-_=]{{2,}}\s*{any_of(_WORDS['separator'])}|begin forwarded message:")
 _OPENER = re.compile(rf"{any_of(_WORDS['opener'])} .*\d")
-_MACHINE_WRITTEN = re.compile(r"\w@\w|\d:\d\d")
+_ADDRESS = re.compile(r"\w@\w")
+_MACHINE_WRITTEN = re.compile(rf"{_ADDRESS.pattern}|\d:\d\d")
 """An address or a time of day, which mail programs write above a quoted mail, and people rarely do."""
 _DATE = re.compile(r"\d{4}|\d[./]\d")
 _PROSE = re.compile(r" \S+ \S*\w\w[.!?:]\Z|。\Z")
@@ -100,10 +101,16 @@ def _unmarked_depths(lines: Sequence[_Line], *, is_mail: bool) -> Iterator[int]:
             is_inside = True
         yield int(is_inside)
         if following and is_unmarked and names_writer(text):
-            if _MACHINE_WRITTEN.search(text) or (is_mail and _DATE.search(text)):
+            if _is_by_mail_program(text, is_mail=is_mail):
                 is_inside = True
             elif _DATE.search(text) and following.number != line.number and not following.block.level:
                 cited = following.number
+
+
+def _is_by_mail_program(introduction: str, *, is_mail: bool) -> bool:
+    """Whether a "wrote:" line is a program's. Outside of a mail, a time or a date alone may be that of an event."""
+    signs = _MACHINE_WRITTEN.search(introduction), _DATE.search(introduction)
+    return bool(_ADDRESS.search(introduction)) or (any(signs) if is_mail else all(signs))
 
 
 def _is_header(lines: Sequence[str]) -> bool:
