@@ -82,6 +82,8 @@ def test_a_printed_list_begins_and_ends_between_lines_that_look_wrapped(marker):
     ("name", "data"),
     [
         ("a.txt", "def total(a):\n    b = a\n    return b"),
+        ("a.txt", "wlan0 is up\n    RX packets:0 errors:0\n    TX packets:0 errors:0"),
+        ("a.txt", "Contents\n        Figures\n        Tables\n   Section 1"),
         ("a.txt", "Kind regards\n    Ann"),
         ("a.txt", "Annual Report\n   Rowing\n      Kiel"),
         ("a.txt", "Ann said\n    We row.\nBen said\n    We sail."),
@@ -92,6 +94,11 @@ def test_a_printed_list_begins_and_ends_between_lines_that_look_wrapped(marker):
 )
 def test_other_indentation_makes_no_list(name, data):
     assert "- " not in seen(name, data)
+
+
+def test_a_calculated_amount_is_no_code():
+    text = "Juniors\n  Bus 3 x 200 = 600 EUR\n  Kit = €250"
+    assert seen("a.txt", text) == "- Juniors\n  - Bus 3 x 200 = 600 EUR\n  - Kit = €250"
 
 
 def test_a_line_that_introduces_one_group_is_no_item():

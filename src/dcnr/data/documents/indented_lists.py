@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable
 from itertools import groupby, pairwise
 
-from dcnr.data.documents.indentation import ancestors, typed_indent
+from dcnr.data.documents.indentation import SLACK_CHARACTERS, ancestors, typed_indent
 from dcnr.data.documents.passages import Block
 from dcnr.data.documents.typography import BULLET
 
@@ -19,8 +19,9 @@ _STEP_CHARACTERS = 16
 """A line that begins farther to the right of the one above it is centered, or in another column."""
 _LONE_ITEMS_MOST = 4
 """More lines without members between two groups are rather paragraphs between two lists."""
-_CODE = re.compile(r"^[^\w\"“„«€$£§]|[={}\\]|::|</|\w_\w")
-"""Signs of code or markup, whose indentation makes no list."""
+_AMOUNT = r" ?(?:[€$£] ?\d|\d[\d.,' ]*(?:[€$£]|[A-Z]{3}\b|[Ee]uro))"
+_CODE = re.compile(rf"^[^\w\"“„«€$£§]|=(?!{_AMOUNT})|[{{}}\\]|::|</|\w_\w|[a-z]:\w+ +\w+:\w")
+"""Signs of code, markup or a command's output, whose indentation makes no list."""
 
 
 def indented_lists(blocks: Iterable[Block]) -> list[Block]:
@@ -102,6 +103,8 @@ def _is_group(lines: list[Block]) -> bool:
     is_sentence = name.endswith((".", ",", ";", "!")) or (name.endswith(":") and len(lines) == 1)
     if is_sentence or len(name) > _NAME_CHARACTERS:
         return False
+    if any(line.indent <= lines[1].indent - SLACK_CHARACTERS for line in lines[2:]):
+        return False  # No list returns to a level that it has skipped.
     for above, line in pairwise(lines):
         is_wrapped = len(above.text) > _NAME_CHARACTERS and line.text[0].islower()
         if is_wrapped or line.indent - above.indent > _STEP_CHARACTERS:
