@@ -196,3 +196,8 @@ def test_any_charset_in_any_transfer_encoding(text):
         data += TRANSFER_ENCODINGS[encoding](template.format(body).encode(codec or label))
         data = data.replace(b"\n", rng.choice([b"\n", b"\r\n"]))
         assert (read("a.eml", data).title, seen("a.eml", data)) == (text, body), data
+
+
+def test_a_part_is_not_decoded_again_by_the_label_in_its_html():
+    mail = "Subject: Fees\nContent-Type: text/html; charset=gb2312\n\n<meta charset=gb2312><p>It’s 60 元"
+    assert seen("a.eml", mail.encode("gbk")) == "It’s 60 元"

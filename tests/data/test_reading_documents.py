@@ -9,6 +9,7 @@ from docx.oxml import parse_xml
 from docx.oxml.ns import nsdecls
 
 from dcnr.data.documents.extraction import extract
+from dcnr.data.documents.markup import decoded_page
 from dcnr.data.documents.reader import Reader
 from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import InvalidData, UsageError
@@ -167,3 +168,10 @@ def test_automatic_hyphenation_is_undone():
     assert (
         parts("a.pdf", data)[0][2] == "The committee meets in the old boathouse, where the rest of the committee waits."
     )
+
+
+@pytest.mark.parametrize(
+    "above", ['<script charset="iso-8859-1"></script>', f"<!-- {'x' * 3000} -->"], ids=["script", "late"]
+)
+def test_only_the_page_itself_declares_its_encoding(above):
+    assert decoded_page(f'{above}<meta charset="iso-8859-2">Są'.encode("iso8859-2"))[0].endswith("Są")

@@ -109,7 +109,7 @@ def _part(part: Message, calendars: list[str]) -> Extracted:
 
 
 def _read(kind: str, text: str, note: str = "") -> Extracted:
-    body = _READERS[kind](text.encode(errors="replace"))
+    body = _READERS[kind](text.encode("utf-8-sig", "replace"))  # The mark overrules a label within the HTML.
     return body._replace(blocks=with_quotes(body.blocks, is_mail=True), note=joined_note([note, body.note]))
 
 

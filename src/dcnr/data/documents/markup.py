@@ -23,8 +23,9 @@ from dcnr.decoding import decoded
 from dcnr.documents.content.passages import DOCUMENT_BYTES
 from dcnr.errors import InvalidData
 
-_CHARSET_BYTES = 2048
+_CHARSET_BYTES = 1 << 16
 """Length of an HTML file's beginning that is searched for a declared encoding."""
+_DECLARED = re.compile(rb"""(?i)<(?:meta|\?xml)\s[^<>]*?(?:charset|encoding)\s*=\s*["']?([\w-]+)""")
 _DOCUTILS_SETTINGS = {
     **{"file_insertion_enabled": False, "raw_enabled": False, "_disable_config": True, "embed_stylesheet": False},
     **{"halt_level": Reporter.WARNING_LEVEL, "warning_stream": False, "traceback": True, "syntax_highlight": "none"},
@@ -103,7 +104,7 @@ def read_html(data: bytes) -> Extracted:
 
 def decoded_page(data: bytes) -> tuple[str, str]:
     """Returns the text of an HTML file in the encoding that it declares, and a note."""
-    declared = re.search(rb"""(?:charset|encoding)=["']?([\w-]+)""", data[:_CHARSET_BYTES], re.IGNORECASE)
+    declared = _DECLARED.search(data, 0, _CHARSET_BYTES)
     return decoded(data, declared[1].decode() if declared else "")
 
 
