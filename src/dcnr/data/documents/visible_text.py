@@ -29,34 +29,25 @@ _OPEN_XML_PARTS = re.compile(
 _OPEN_DOCUMENT_PART = re.compile(r"(?i)content\.xml")
 _UNSHOWN_XML = frozenset(
     {"del", "moveFrom", "Fallback", "oMath", "rPh", "fld", "ruby"}
-    | {
-        "annotation",
-        "tracked-changes",
-        "forms",
-        "note-citation",
-        "number",
-        "placeholder",
-        "script",
-        "content-validations",
-    }
-    | {"desc", "title", "binary-data", "index-title-template", "covered-table-cell"}
+    | {"annotation", "tracked-changes", "forms", "note-citation", "number", "placeholder", "script"}
+    | {"content-validations", "desc", "title", "binary-data", "index-title-template", "covered-table-cell"}
 )
 """Elements of Open XML and OpenDocument: deletions, copies, comments, templates, and what is rewritten."""
 _MARKDOWN_SYNTAX = re.compile(
     r"\A---\r?\n(?s:.*?)\n---|^[ >]*(?:```|~~~).*|^[ >]*\[[^^\]\n][^\]\n]*\]:.*(?:\n\s+[\"'(].*)?"
-    r"|!\[[^\]]*\]|(?<=\])(?:\((?:[^()]|\([^()]*\))*\)|\[[^\]\n]*\])|^[ >]*\d+[.)]",
+    r"|!\[[^\[\]]*\]|(?<=\])(?:\((?:[^()]|\([^()]*\))*\)|\[[^\]\n]*\])|^[ >]*\d+[.)]",
     re.MULTILINE,
 )
 """Front matter, fences, the definitions and targets of links, the descriptions of pictures, and items' numbers."""
 _RST_SYNTAX = re.compile(
     r"^( *)\.\.(?!\S)(?! (?:note|warning|important|tip|attention|caution|hint|admonition|epigraph)::)"
     r".*(?:\n(?:\1 +.*|$))*"
-    r"|^ *(?:\.\.|__) .*|^ *:[\w -]+:|:[\w-]+:(?=`)|(?<=`):[\w-]+:|<[^<>]*>`_|\|[^|\s][^|\n]*\||\[[^\]\n]+\]_|^ *\(?\w+[.)]"
-    r"|^ *=+ +=[= ]*(?:\n.+)*",
+    r"|^ *(?:\.\.|__) .*|^ *:[\w -]+:|:[\w-]+:(?=`)|(?<=`):[\w-]+:|<[^<>]*>`_|\|[^|\s][^|\n]*\|"
+    r"|\[[^\[\]\n]+\]_|^ *\(?\w+[.)]|^ *=+ +=[= ]*(?:\n.+)*",
     re.MULTILINE,
 )
 """Comments, most directives, fields, roles, targets, substitutions, items' numbers, and simple tables."""
-_PICTURE_NAME = re.compile(r"\[[^\]]*\]|<[^>]*>")
+_PICTURE_NAME = re.compile(r"\[[^\[\]]*\]|<[^<>]*>")
 """What the plain version of a mail has in the place of pictures and links."""
 
 
