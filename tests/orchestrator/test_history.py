@@ -35,7 +35,7 @@ def replayed(club):
 def pass_hours(club, hours):
     state = replayed(club)
     for _ in range(hours):
-        if entry := state.history.count_hour(state.history.hour):
+        if entry := state.history.count_to(state.history.hour + 1):
             state.take(data := json.dumps(entry).encode())
             club.objects[state.key(state.position)] = data
 
@@ -72,6 +72,34 @@ def test_a_pruned_document_is_restored_or_continued_by_its_file():
     assert club.fees() == [FEES]
     club.ask(m.RetireDocument(document=club.first))
     assert (club.produce(FEES, replaces=club.first)["lineage"], club.fees()) == (club.first, [FEES])
+
+
+def test_a_pruned_upload_is_restored_with_the_version_that_its_withdrawal_brings_back():
+    club = Club()
+    upload = club.replace("Ben", DEARER)
+    club.ask(m.RetireDocument(document=upload))
+    club.ask(m.RestoreDocument(document=upload))
+    pass_hours(club, MONTH_HOURS + 1)
+    club.withdraw("Ben", upload)
+    assert club.fees() == [FEES]
+
+
+@pytest.mark.parametrize("decision", ["upload", "restoring", "choice"])
+def test_a_file_that_somebody_has_decided_against_does_not_come_back_by_itself(decision):
+    club, overruled = Club(), FEES
+    if decision == "upload":
+        club.replace("Ben", PARTY)
+    elif decision == "restoring":
+        club.produce(overruled := DEARER)
+        club.ask(m.RestoreDocument(document=club.first))
+    else:
+        chosen = club.organize(m.AddDocument(text=rules(DEARER).to_bytes()))["id"]
+        club.ask(m.RetireDocument(document=club.first, chosen=chosen))
+    pass_hours(club, MONTH_HOURS + 1)
+    assert club.produce(overruled).reason_code == "newer_version"
+    (info,) = club.ask(m.ListDocuments()).documents
+    club.produce(overruled, replaces=info.id)
+    assert (club.produce(overruled)["outcome"], club.fees()) == ("already", [overruled])
 
 
 def test_a_version_expires_after_30_days_unless_a_withdrawal_would_bring_it_back():
@@ -127,6 +155,21 @@ def test_no_wall_clock_and_no_second_orchestrator_shortens_the_history(clock, mo
     assert (club.fees(), has(club.objects, "pay 60")) == ([DEARER], False)
 
 
+def test_a_server_that_is_restarted_every_half_hour_counts_its_time(monkeypatch):
+    hour_s = 0.01
+    monkeypatch.setattr("dcnr.orchestrator.people.submissions.HOUR_S", hour_s)
+    club = Club()
+    club.produce(LATER)
+    for _ in range(4):
+        club.restart()
+        club.ask(m.ListDocuments())
+        for _ in range(32):
+            club.now += hour_s / 64
+            club.answer(0, Tick())
+            club.store.settle()
+    assert 1 / 2 < replayed(club).history.hour <= 2
+
+
 def test_an_equal_name_replaces_only_if_most_of_the_text_is_shared():
     club = Club()
     january = club.ask(m.AddDocument(text=rules(KILN, "minutes.md").to_bytes()))
@@ -151,7 +194,9 @@ def test_one_of_two_documents_is_chosen_and_its_removal_takes_the_other_along():
     assert (club.fees(), history(club, second)) == ([FEES, DEARER], [])
     club.ask(choice)
     assert ids(history(club, second)) == [club.first]
-    club.ask(m.ModerateSubmission(submission=second, action="delete"))
+    third = club.organize(m.AddDocument(text=rules(LATER).to_bytes()))["id"]
+    club.ask(m.RetireDocument(document=second, chosen=third))
+    club.ask(m.ModerateSubmission(submission=third, action="delete"))
     assert not has(club.objects, "Adults pay")
 
 

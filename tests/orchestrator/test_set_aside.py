@@ -119,6 +119,15 @@ async def test_a_removed_document_does_not_return_with_a_delivered_edition(store
 
 
 @simulated
+async def test_a_delivered_deletion_puts_no_replaced_edition_in_use(store):
+    await store.deliver(first := edition(1, 0.0), second := edition(2, 0.0, first))
+    await store.deliver({"do": "erase", "id": second["id"]})
+    assert (await store.in_use(), texts_on(store.objects)) == ([], {"answer 1 of doc"})
+    await store.deliver(decision("submissions", do="restore", id=first["id"], unix_s=2))
+    assert (await store.accept(), await store.in_use()) == ([], ["1"])
+
+
+@simulated
 async def test_a_governor_accepts_the_pruning_and_the_restoring_of_a_document(store):
     await store.deliver(first := edition(1, 0.0), second := edition(2, 0.0, first))
     await store.deliver(decision("submissions", do="retire", id=second["id"], unix_s=1))

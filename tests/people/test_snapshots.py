@@ -94,8 +94,8 @@ def about_submissions(state, rng):
             lambda: versions.retire(
                 state, moderation.find(state, lineage), {}, rng.choice([None, *state.documents.values()])
             ),
-            lambda: state.history.count_hour(state.history.hour),
-            lambda: {"do": "hour", "expired": [*state.history.deadlines][:1]},
+            lambda: state.history.count_to(state.history.hour + 1),
+            lambda: {"do": "hour", "hour": state.history.hour + 0.5, "expired": [*state.history.deadlines][:1]},
             lambda: {"do": "rebind", "corrections": {other: rng.choice(REBINDINGS)}},
             lambda: {"do": "encoder", "id": rng.choice(["", other])},
             lambda: moderation.change_details(state, document, {"corrected_date": rng.choice(["", "2025"])}, {}),
@@ -230,4 +230,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (13, "2f4cb056ab70")
+    assert (SNAPSHOT_FORMAT, digest) == (14, "f25544f9d85c")

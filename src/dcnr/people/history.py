@@ -14,6 +14,8 @@ from dcnr.people.submission import APPROVED, PENDING, REPLACED, Submission
 
 KEPT_DAYS = 30
 HOUR_S = 3600.0
+FIRST_COUNT_HOURS = 1 / 32
+"""Time after its start at which an orchestrator first counts. It doubles up to an hour, so frequent restarts lose at most half."""
 _DAY_HOURS = 24
 _KEPT_HOURS = KEPT_DAYS * _DAY_HOURS + 1
 """Counted hours after which a version expires. The first of them began before it was replaced."""
@@ -29,12 +31,14 @@ def by_approval(versions: Iterable[Submission]) -> list[Submission]:
 class History:
     """What the submissions' log says about the versions that were once in use. Their status is ``replaced``."""
 
-    hour: int = 0
+    hour: float = 0.0
     """Number of hours that the log has counted."""
-    deadlines: dict[str, int] = field(default_factory=dict)
+    deadlines: dict[str, float] = field(default_factory=dict)
     """The hour at which each version expires, by its id. One that a withdrawal would bring back has none."""
     retired: set[str] = field(default_factory=set)
-    """Ids of the versions that a decision has taken out of use. Only another decision brings one back."""
+    """Ids of the versions in whose place an earlier one was restored. Only another decision brings one back."""
+    retired_until: dict[str, int] = field(default_factory=dict)
+    """For each document that was retired as a whole and not restored, the log position of its last approval before that."""
     expired: set[str] = field(default_factory=set)
     """Ids of the deleted versions whose text nobody has taken back."""
     yielded: dict[str, str] = field(default_factory=dict)
@@ -44,30 +48,33 @@ class History:
         """Returns the version of a document that is to be in use, and then those that take its place after each withdrawal."""
         candidates = []
         for version in by_approval(lineage):
-            if version.id not in self.retired:
+            if version.id not in self.retired and version.approved_at > self.retired_until.get(version.lineage, 0):
                 candidates.append(version)
                 if not version.author:  # Nobody can withdraw an official version.
                     break
         return candidates
 
     def days_left(self, id: str) -> int | None:
-        return (self.deadlines[id] - self.hour) // _DAY_HOURS if id in self.deadlines else None
+        return int(self.deadlines[id] - self.hour) // _DAY_HOURS if id in self.deadlines else None
 
-    def count_hour(self, since: int) -> Entry | None:
-        """Logs that an hour has passed since the count was ``since``, unless another orchestrator has, and deletes what expires."""
-        if since != self.hour or not self.deadlines:
+    def count_to(self, hour: float) -> Entry | None:
+        """Logs that the count has reached ``hour``, unless another orchestrator has, and deletes what expires."""
+        if hour <= self.hour or not self.deadlines:
             return None
-        return {"do": "hour", "expired": [id for id, deadline in self.deadlines.items() if deadline <= self.hour + 1]}
+        expired = [id for id, deadline in self.deadlines.items() if deadline <= hour]
+        return {"do": "hour", "hour": hour, "expired": expired}
 
     def restore(self, version: Submission, lineage: Sequence[Submission]) -> None:
         standing = by_approval(lineage)
         self.retired.update(later.id for later in standing[: standing.index(version)])
         self.retired.discard(version.id)
+        if version.approved_at <= self.retired_until.get(version.lineage, 0):
+            del self.retired_until[version.lineage]
 
-    def retire(self, lineage: Sequence[Submission], chosen: Submission | None) -> None:
-        self.retired.update(version.id for version in by_approval(lineage))
+    def retire(self, in_use: Submission, chosen: Submission | None) -> None:
+        self.retired_until[in_use.lineage] = in_use.approved_at
         if chosen:
-            self.yielded[lineage[0].lineage] = chosen.lineage
+            self.yielded[in_use.lineage] = chosen.lineage
 
     def follow(self, lineage: Sequence[Submission]) -> None:
         """Updates the deadlines of a document's versions after a change of their statuses."""
@@ -83,9 +90,16 @@ class History:
                 self.retired.discard(version.id)
 
     def to_row(self) -> list[Any]:
-        return [self.hour, self.deadlines, sorted(self.retired), sorted(self.expired), self.yielded]
+        return [self.hour, self.deadlines, sorted(self.retired), self.retired_until, sorted(self.expired), self.yielded]
 
     @staticmethod
     def from_row(row: Sequence[Any]) -> History:
-        hour, deadlines, retired, expired, yielded = row
-        return History(hour=hour, deadlines=deadlines, retired=set(retired), expired=set(expired), yielded=yielded)
+        hour, deadlines, retired, retired_until, expired, yielded = row
+        return History(
+            hour=hour,
+            deadlines=deadlines,
+            retired=set(retired),
+            retired_until=retired_until,
+            expired=set(expired),
+            yielded=yielded,
+        )

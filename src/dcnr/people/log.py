@@ -30,7 +30,7 @@ EVIDENCE_FOLDER = "community/evidence/"
 TOMBSTONES = f"{PREFIX}withdrawn/"
 TOMBSTONE = b"{}"
 SNAPSHOTS = "snapshots/"
-SNAPSHOT_FORMAT = 13
+SNAPSHOT_FORMAT = 14
 """Version of the snapshots. Increment it when a state's fields or an entry's effect change: a snapshot lacks what its writer did not understand."""
 DAMAGED = ValueError, TypeError, LookupError, AttributeError, RecursionError
 """What reading a damaged entry can raise."""

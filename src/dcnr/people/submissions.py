@@ -397,7 +397,7 @@ class Submissions(LogState):
             case "restore" | "retire":
                 self._move(self.by_id[entry["id"]], entry)
             case "hour":
-                self.history.hour += 1
+                self.history.hour = float(entry["hour"])
                 self._expire(entry["expired"])
             case "rebind":
                 for id, rebinding in entry["corrections"].items():
@@ -459,11 +459,11 @@ class Submissions(LogState):
 
     def _move(self, version: Submission, entry: Entry) -> None:
         """Restores a version from the history, or retires its document."""
-        lineage, chosen = self.lineages[version.lineage], self.by_id.get(entry.get("chosen", ""))
+        chosen = self.by_id.get(entry.get("chosen", ""))
         if entry["do"] == "restore":
-            self.history.restore(version, lineage)
+            self.history.restore(version, self.lineages[version.lineage])
         else:
-            self.history.retire(lineage, chosen)
+            self.history.retire(version, chosen)
         version.entries.append(self.position)
         for changed in filter(None, (version, chosen)):
             self._unsettled[changed.lineage] = changed

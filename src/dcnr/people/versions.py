@@ -38,6 +38,17 @@ def named(state: Submissions, name: str) -> list[Submission]:
     return by_approval(current for current in in_use if name in _names(state, current))
 
 
+def preferred_to(state: Submissions, name: str, source_sha256: str) -> Submission | None:
+    """Returns the version in use that an upload, a restoring or a choice has put in place of a producer's file, even long ago."""
+    for current in named(state, name):
+        for lineage in _with_yielded(state, current.lineage):
+            for version in state.lineages[lineage]:
+                is_overruled = current.is_upload or lineage != current.lineage or version.id in state.history.retired
+                if is_overruled and not version.is_upload and version.source_sha256 == source_sha256:
+                    return current
+    return None
+
+
 # --- adding -------------------------------------------------------------------------------------------------
 
 
@@ -98,11 +109,17 @@ def add(
 # --- the history --------------------------------------------------------------------------------------------
 
 
+def _with_yielded(state: Submissions, lineage: str) -> list[str]:
+    """Returns a lineage, and then those that have yielded to it, directly or through others."""
+    lineages = [lineage]
+    for kept in lineages:
+        lineages += (other for other, chosen in state.history.yielded.items() if chosen == kept)
+    return lineages
+
+
 def history_of(state: Submissions, version: Submission) -> list[Submission]:
     """Returns the versions in the history of a document, the newest first, and then those of the documents that have yielded to it."""
-    lineages = [version.lineage]
-    for lineage in lineages:
-        lineages += (other for other, chosen in state.history.yielded.items() if chosen == lineage)
+    lineages = _with_yielded(state, version.lineage)
     return [other for lineage in lineages for other in by_approval(state.lineages[lineage]) if other.status == REPLACED]
 
 
@@ -167,6 +184,14 @@ def removed_along(state: Submissions, version: Submission) -> list[Submission]:
     return [*history_of(state, version), *(other for other in undecided if other is not version)]
 
 
+def retire_before_deletion(state: Submissions, delivered: str, who: Entry) -> Entry | None:
+    """Retires the document whose official version in use a replaced store has deleted, so that no earlier one returns undecided."""
+    version = state.by_id.get(state.queued.get(delivered) or delivered)
+    if version is None or version.author or version.status != APPROVED or not history_of(state, version):
+        return None
+    return who | {"do": "retire", "id": version.id}
+
+
 def withdrawn_along(state: Submissions, version: Submission) -> list[Submission]:
     """Returns what the withdrawal of a submission deletes besides: a version in use takes its author's part of the history along."""
     history = history_of(state, version) if version.document and version.status == APPROVED else []
@@ -186,8 +211,7 @@ def removed_with(state: Submissions, submission: Submission) -> list[Submission]
     """Returns a removed submission, or all deleted versions of its document if none is in use any more."""
     if not submission.document or submission.lineage in state.documents:
         return [submission]
-    yielded = (lineage for lineage, chosen in state.history.yielded.items() if chosen == submission.lineage)
-    lineages = (state.lineages[lineage] for lineage in (submission.lineage, *yielded))
+    lineages = (state.lineages[lineage] for lineage in _with_yielded(state, submission.lineage))
     return [version for lineage in lineages for version in lineage if version.status == WITHDRAWN]
 
 

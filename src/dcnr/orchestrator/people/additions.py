@@ -10,7 +10,7 @@ from typing import Any
 from dcnr.documents.content.editions import FIRST_READER, Succession
 from dcnr.documents.content.overlap import shared, word_pairs
 from dcnr.documents.content.passages import DocumentText, check_date, check_size
-from dcnr.errors import Unavailable
+from dcnr.errors import InvalidData, Unavailable
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.rebinding import BATCH_PASSAGES, BATCH_PAUSE_S
 from dcnr.orchestrator.people.submissions import StoredSubmissions
@@ -122,6 +122,8 @@ class Additions:
         elif addition.is_upload:
             previous = versions.replaced_by_upload(state, replaces)
         else:
+            if not replaces:
+                _check_not_overruled(state, sent)
             previous = await self._most_similar(versions.named(state, sent.name), sent)
             previous = previous or versions.newest(state, replaces)
         if previous and not addition.author.id and not _is_repeated(previous, addition, sent):
@@ -186,6 +188,16 @@ class Additions:
 def _rivals(state: Submissions, replaces: str, name: str) -> list[Submission | None]:
     """Returns the versions on which it depends what a document replaces."""
     return [versions.in_use(state, replaces), versions.newest(state, replaces), *versions.named(state, name)]
+
+
+def _check_not_overruled(state: Submissions, sent: DocumentText) -> None:
+    """Refuses a file that somebody has decided against, which a machine without a record of it would add again and again."""
+    is_in_use = any(version.source_sha256 == sent.source_sha256 for version in versions.named(state, sent.name))
+    if not is_in_use and (preferred := versions.preferred_to(state, sent.name, sent.source_sha256)):
+        raise InvalidData(
+            f"{preferred.name} #{preferred.number} was put in place of this file: `dcnr documents add --overwrite` replaces it",
+            reason_code="newer_version",
+        )
 
 
 def _is_repeated(current: Submission, addition: Addition, sent: DocumentText) -> bool:

@@ -26,7 +26,7 @@ from dcnr.people.actions import Overtaken, outcome_of
 from dcnr.people.corrections import has_short_question, kind_of
 from dcnr.people.directory import Person
 from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
-from dcnr.people.history import HOUR_S
+from dcnr.people.history import FIRST_COUNT_HOURS, HOUR_S
 from dcnr.people.log import (
     DOCUMENT,
     LABELS,
@@ -185,6 +185,9 @@ class StoredSubmissions:
     async def retract(self, person: str | None, queued: str) -> None:
         """Withdraws a submission by the id under which it is delivered, whether or not it has arrived; ``None`` = whoever its author is.
         Its tombstone is written in any case, because a standby may have its text from a replaced store."""
+        if person is None:
+            who = {"by": "", "unix_s": self._effects.unix_s()}
+            await self.log.commit(lambda state: versions.retire_before_deletion(state, queued, who))
         state = await self.log.commit(lambda state: state.retract(person, queued))
         ids = dict.fromkeys((queued, state.queued.get(queued) or queued))
         await self.delete_texts([id for id in ids if id in state.withdrawn])
@@ -281,14 +284,16 @@ class StoredSubmissions:
 
     async def _count_hours(self) -> None:
         """Logs the hours that pass on the monotonic clock while versions in the history have deadlines, and deletes the expired ones."""
+        with suppress(Unavailable):
+            await self.log.fresh()
+        hours = FIRST_COUNT_HOURS
         while True:
-            with suppress(Unavailable):
-                await self.log.fresh()
-            since = self.log.state.history.hour
-            await self._effects.pause(HOUR_S)
+            hour = self.log.state.history.hour + hours
+            await self._effects.pause(hours * HOUR_S)
+            hours = min(2 * hours, 1.0)
             if due := list(self.log.state.history.deadlines):
                 with suppress(Unavailable):
-                    state = await self.log.commit(lambda state, since=since: state.history.count_hour(since))  # type: ignore[misc]
+                    state = await self.log.commit(lambda state, hour=hour: state.history.count_to(hour))  # type: ignore[misc]
                     await self.delete_texts([id for id in due if id in state.withdrawn])
 
     async def _sweep_labels(self) -> None:
