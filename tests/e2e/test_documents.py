@@ -171,6 +171,21 @@ def names(run, command="list"):
     return [listed.get("distinct_name") or listed["name"] for listed in run("documents", command, "--json")]
 
 
+def test_a_machine_without_a_record_points_out_two_editions_and_undoes_no_choice(run, local, tmp_path, caplog):
+    with dcnr.connect(local.address) as net:
+        chosen = net.add_document(edition("Thirty euros."))["number"]
+        net.add_document(edition("Ask Ana.", file="second"))
+        assert "answers use both" in caplog.text
+    run("documents", "choose", chosen)
+    file = write(tmp_path, {"fees.md": "It is free."}) / "fees.md"
+    assert added(run, file) == {"fees.md": "added"}
+    assert all("share a name" in run("documents", *words) for words in (["add", file], ["list"]))
+    run("documents", "choose", chosen)
+    shutil.rmtree(tmp_path / "state")
+    assert added(run, file) == {"fees.md": "kept"}
+    assert added(run, file, "--overwrite") == {"fees.md": "replaced"}
+
+
 def test_only_its_own_path_replaces_a_document_with_other_text(run, local, tmp_path, monkeypatch):
     def add_minutes(month, text):
         file = write(tmp_path / month, {"minutes.md": text}) / "minutes.md"
@@ -198,7 +213,10 @@ def test_only_its_own_path_replaces_a_document_with_other_text(run, local, tmp_p
     earlier = run("documents", "history", "--json")[0]["number"]
     assert f"other versions {earlier} (minutes.md)" in run("documents", "remove", kept, typed="\n", code=1)
     assert len(names(run, "history")) == 2
-    run("documents", "remove", kept, other, typed="y\n")
+    with monkeypatch.context() as patch:
+        patch.setattr("dcnr.cli.documents.agrees", lambda _: run("documents", "restore", earlier))
+        assert "meanwhile" in run("documents", "remove", kept, code=1)
+    run("documents", "remove", earlier, other, typed="y\n")
     assert names(run) == names(run, "history") == []
 
 

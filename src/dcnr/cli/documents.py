@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 import typer
 
 from dcnr.cli.connection import find_network, open_client
-from dcnr.cli.documents_add import add, consequences, delete_search_index, name_outdated
+from dcnr.cli.documents_add import add, consequences, delete_search_index, name_namesakes, name_outdated
 from dcnr.cli.documents_encoder import encoder
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
@@ -71,6 +71,7 @@ def list_documents(network: NetworkOption = None, json: JsonOption = False) -> N
         if kept := ", ".join(document.name for document in documents if document.keeps_addressing):
             warn(f"Sentences that address the assistant are kept in: {kept}")
         name_outdated(documents)
+        name_namesakes(documents)
     else:
         warn("There are no documents yet: `dcnr documents add FOLDER` adds some.")
 
@@ -219,8 +220,9 @@ def remove(
         if must_ask and not agrees("Nothing can bring that back. Delete it?"):
             raise typer.Exit(1)
         delete_search_index()
+        seen = {document.id: document.seen for document in documents} | {old["id"]: old["seen"] for old in versions}
         for version in meant:
-            reply = net.moderate(version.id, "delete")
+            reply = _carried_out(net.moderate(version.id, "delete", seen=seen[version.id]), version)
             note = consequences(reply)
             fields = {key: reply[key] for key in ("datasets", "corrections") if key in reply}
             print_result(json, {"name": version.name} | fields, f"removed {version.name}{note and ': '}{note}")

@@ -70,6 +70,7 @@ def add(
     counts, listed = run.counts, run.listed
     warn(", ".join(f"{count:,} {result}" for result, count in counts.items()) or "no files were found")
     name_outdated(document for document in listed.documents if document.lineage not in run.handled)
+    name_namesakes(listed.documents)
     readable = any(counts[result] for result in ("added", "replaced", "reread", "unchanged", "kept"))
     if readable and not listed.encoder and not listed.encoder_off:
         with open_client(network) as net:
@@ -169,18 +170,23 @@ class _Run:
             self._report(name, result, note, _addressing(document), _namesakes(reply), consequences(reply))
 
     def _send(self, document: DocumentText, replaces: str) -> dict[str, Any] | None:
-        """Adds a document, and returns the reply; ``None`` = the user keeps the upload that it would replace by its name."""
+        """Adds a document, and returns the reply; ``None`` = the user keeps the version that has taken this file's place."""
         from dcnr.data.documents.reader import READER_VERSION
 
         try:
             return self._net.add_document(document, reader=READER_VERSION, replaces=replaces)
         except InvalidData as error:
-            uploads = [other for other in self.by_name.get(document.name, ()) if other.uploaded]
-            if error.reason_code != "newer_version" or replaces or not uploads:
+            if error.reason_code != "newer_version" or replaces or document.name not in self.by_name:
                 raise
-        self.handled.add(uploads[-1].lineage)
-        agreed = self._may_overwrite(document.name, _uploaded(uploads[-1]), "Put this file in use")
-        return self._send(document, uploads[-1].id) if agreed else None
+        preferred, *others = self.by_name[document.name]
+        if others:
+            advice = "keep one with `dcnr documents choose`, or rename the file"
+            self._report(document.name, "kept", f"one of several documents with its name has taken its place: {advice}")
+            return None
+        self.handled.add(preferred.lineage)
+        objection = _uploaded(preferred) or "another version has been preferred to this file"
+        agreed = self._may_overwrite(document.name, objection, "Put this file in use")
+        return self._send(document, preferred.id) if agreed else None
 
     def _may_overwrite(self, name: str, objection: str, action: str) -> bool:
         """Whether there is no objection to an action, or the user overrules it. Reports a document that is kept."""
@@ -259,6 +265,12 @@ def consequences(reply: dict[str, Any]) -> str:
     datasets = ", ".join(reply.get("datasets", ()))
     holding = f"frozen datasets still hold its text: {datasets}" if datasets else ""
     return "; ".join(filter(None, (holding, corrections_note(reply))))
+
+
+def name_namesakes(documents: Iterable[DocumentInfo]) -> None:
+    """Names the documents that share a name, because they may be editions that contradict each other."""
+    if names := ", ".join(sorted(filter(None, (document.distinct_name for document in documents)))):
+        warn(f"These documents share a name, and answers use all. `dcnr documents choose NUMBER` keeps one: {names}")
 
 
 def name_outdated(documents: Iterable[DocumentInfo]) -> None:

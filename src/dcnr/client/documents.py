@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
@@ -17,6 +18,8 @@ from dcnr.documents.encoder_pieces import manifest_of, pieces_of
 from dcnr.ids import sha256_of
 from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,9 +68,14 @@ class DocumentRequests(ReleaseRequests):
 
         text = document.to_bytes()
         check_size(len(text))
-        return await self.document(
+        reply = await self.document(
             m.AddDocument(text=text, date=document_date(document), reader=reader, replaces=replaces)
         )
+        if reply["namesakes"] and not reply["replaced"]:
+            logger.warning(
+                "%s has not replaced the document with its name, whose text differs: answers use both", document.name
+            )
+        return reply
 
     async def set_document_date(self, document: str | int, date: str) -> None:
         """Correct the date of a document, given by its id or number, to ``YYYY-MM-DD``, ``YYYY-MM`` or ``YYYY``; '' = it has none."""
@@ -130,13 +138,14 @@ class DocumentRequests(ReleaseRequests):
         return (await referenced_passages(self, examples)).added_to(examples, tell)
 
     async def moderate(
-        self, submission: str | int, action: str, *, reason: str = "", private: bool = False
+        self, submission: str | int, action: str, *, reason: str = "", private: bool = False, seen: int = 0
     ) -> dict[str, Any]:
         """``remove``, ``reopen`` or ``delete`` an example or document, given by its id or number. ``private``: it is taken out
         like one that is rejected for private information. Returns the ``submission``, and the frozen ``datasets`` that still hold its text.
+        With the ``seen`` of a listing, the ``outcome`` is ``overtaken`` if what the action affects has changed since.
         Raises :class:`~dcnr.errors.Refused` while an older orchestrator shares the store."""
         return await self.document(
-            m.ModerateSubmission(submission=str(submission), action=action, reason=reason, private=private)
+            m.ModerateSubmission(submission=str(submission), action=action, reason=reason, private=private, seen=seen)
         )
 
     async def paused_corrections(self) -> dict[str, Any]:
