@@ -179,6 +179,7 @@ def test_an_equal_name_replaces_only_if_most_of_the_text_is_shared():
     assert (edited["previous"], club.fees()) == (january["id"], [FEES, PARTY, KILN.replace("900", "950")])
     names = [info.distinct_name for info in club.ask(m.ListDocuments()).documents]
     assert names == ["", "minutes.md #3", "minutes.md #4"]
+    assert club.organize(m.SearchSubmissions(summary=True))["namesakes"] == 1
     excerpt = replace(rules(), passages=rules().passages[1:], source_sha256="excerpt")
     assert not club.ask(m.AddDocument(text=excerpt.to_bytes()))["replaced"]
     assert club.produce(KILN, replaces=club.first)["previous"] == club.first

@@ -137,7 +137,8 @@ class Moderation:
             )
             reviewable = sum(submission.is_reviewable(actor.organizer) for submission in (*pending, *paused))
             counts = {"documents": len(pending), "unanswered": state.counts[UNANSWERED], "reviewable": reviewable}
-            return counts | await self._rebinding.named(paused)
+            namesakes = sum(len(versions.named(state, name)) > 1 for name in state.lineages_named)
+            return counts | {"namesakes": namesakes} | await self._rebinding.named(paused)
         if message.submission:
             found_one = moderation.find(state, message.submission)
             (described,) = await self._described([found_one])

@@ -28,6 +28,16 @@ export default {
     en: "Several documents have the same name, and answers use all of them. If one is outdated, keep only the other.",
     de: "Mehrere Dokumente heißen gleich, und Antworten nutzen alle. Ist eines veraltet, behalte nur das andere.",
   },
+  "history.shared_names": {
+    en: {
+      one: "{count} name belongs to several documents, which may contradict each other.",
+      other: "{count} names belong to several documents, which may contradict each other.",
+    },
+    de: {
+      one: "{count} Name gehört zu mehreren Dokumenten, die sich widersprechen könnten.",
+      other: "{count} Namen gehören zu mehreren Dokumenten, die sich widersprechen könnten.",
+    },
+  },
   "history.choose": { en: "Keep only this one", de: "Nur dieses behalten" },
   "history.choose_title": { en: "Keep only {name}?", de: "Nur {name} behalten?" },
   "history.choose_help": {

@@ -173,7 +173,7 @@ function View({ me }) {
 }
 
 async function attention() {
-  const { corrections, corrections_total: total, documents, unanswered } = await organize("documents");
+  const { corrections, corrections_total: total, documents, namesakes, unanswered } = await organize("documents");
   const named = corrections.slice(0, NAMED_CORRECTIONS).map(({ status, question }) => ({
     text: t(status === "outdated" ? "library.outdated" : "library.changed", { question }),
     urgent: true,
@@ -181,6 +181,7 @@ async function attention() {
   const counts = [
     ["library.more_corrections", total - named.length],
     ["library.waiting", documents],
+    ["history.shared_names", namesakes],
     ["library.unanswered", unanswered],
   ];
   return [...named, ...counts.filter(([, count]) => count).map(([key, count]) => ({ text: t(key, { count }) }))];
