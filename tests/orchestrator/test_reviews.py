@@ -2,18 +2,21 @@
 
 import json
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
 from dcnr.devtools.sim.store import Store, StoreQuirks
 from dcnr.devtools.sim.store_port import AsyncStore
+from dcnr.orchestrator.people.queued_submissions import QueuedSubmissions
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import PREFIX
 from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
+from dcnr.session.standby import SUBMIT, queue_key
 from dcnr.store.standby.set_aside import entries_for
 from dcnr.training.dataset import manifest_key
-from tests.orchestrator.test_people import submit
+from tests.orchestrator.test_people import Orchestrator, submit
 from tests.orchestrator.test_set_aside import simulated
 from tests.orchestrator.test_versions import DEARER, FEES, LATER, Club, passage_id
 
@@ -145,6 +148,21 @@ def test_the_author_cannot_submit_a_private_example_again(is_withdrawn):
     club.organize(m.ModerateSubmission(submission=edit, action="reopen"))
     assert [trained.chosen for trained in club.trained()] == ["Her number is 0171 555 123.", "We row on Mondays."]
     assert not any(b"0171" in data for key, data in club.objects.items() if key.startswith(Submissions.prefix()))
+
+
+@simulated
+async def test_an_edit_of_a_private_example_stays_out_if_a_standby_has_queued_it(store):
+    async def ask(message):
+        return json.loads((await store.call(message)).json)
+
+    request = m.SubmitExamples(key="ida", examples=(example(answer="answer 1 of ida").to_bytes(),))
+    (id,) = (await ask(request))["submissions"]
+    await ask(m.ReviewSubmission(key="jan", submission=id, private=True))
+    objects = {key: data for key, data in store.objects.items() if key.startswith(PREFIX)}
+    with patch("dcnr.orchestrator.primary.StoredSubmissions", QueuedSubmissions):
+        edit = submitted(Orchestrator(objects), example("And the cashier?", "answer 2 of ida"), "ida", edited=id)
+    await store.call(m.DeliverQueue(entries=(objects[queue_key(SUBMIT, edit)],)))
+    assert (await ask(m.ListSubmissions(key="ida", ids=(edit,))))["submissions"][edit].get("private")
 
 
 @simulated

@@ -92,7 +92,7 @@ class QueuedSubmissions(StoredSubmissions):
                 reason_code="standby",
             )
         self.count(author, len(new))
-        entry = {"do": SUBMIT, "person": author.id, "unix_s": effects.unix_s()}
+        entry = {"do": SUBMIT, "person": author.id, "unix_s": effects.unix_s(), "edited": edited}
 
         async def keep(id: str) -> None:
             await effects.write(queue_key(SUBMIT, id), json_bytes(entry | {"id": id, "example": by_id[id].to_json()}))

@@ -284,15 +284,15 @@ class People:
             if entry["do"] == RETRACT:
                 await self.submissions.retract(entry["person"], entry["id"])
 
-        def request(entry: Mapping[str, Any]) -> tuple[float, str]:
-            return entry["unix_s"], entry["person"]
+        def request(entry: Mapping[str, Any]) -> tuple[float, str, str]:
+            return entry["unix_s"], entry["person"], entry["edited"]
 
-        for (unix_s, person), batch in groupby(
+        for (unix_s, person, edited), batch in groupby(
             sorted((one for one in entries if one["do"] == SUBMIT), key=request), request
         ):
             queued = {entry["id"]: entry["example"] for entry in batch}
             if author := await self._delivered_author(person, unix_s, set_aside=set_aside):
-                await self.submissions.deliver(author, queued, min(unix_s, self._effects.unix_s()))
+                await self.submissions.deliver(author, queued, min(unix_s, self._effects.unix_s()), edited)
             await self.submissions.conclude(list(queued))
 
     async def deliver_document(self, entry: Mapping[str, Any]) -> None:

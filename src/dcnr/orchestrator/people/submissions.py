@@ -164,8 +164,9 @@ class StoredSubmissions:
                 f"a person can submit {per_day:,} examples a day: try again later", reason_code="daily_quota"
             )
 
-    async def deliver(self, author: Person, queued: Mapping[str, RatedExample], unix_s: float) -> None:
-        """Stores a person's examples from a standby's queue, by their ids there, except those that have arrived or were withdrawn."""
+    async def deliver(self, author: Person, queued: Mapping[str, RatedExample], unix_s: float, edited: str) -> None:
+        """Stores a person's examples from a standby's queue, by their ids there, except those that have arrived or were withdrawn.
+        ``edited``: as for :meth:`submit`."""
         state = await self.fresh()
         queued = {id: self._with_signed_setting(example) for id, example in queued.items()}
         texts = {id: state.text_of(example, author.id) for id, example in queued.items() if state.awaits(id)}
@@ -178,7 +179,7 @@ class StoredSubmissions:
 
         def decide(state: Submissions) -> Entry | None:
             entry = state.deliver(author.id, logged, unix_s, corrects, kinds)
-            return authored(private.with_repeats(state, entry, contents), author)
+            return authored(private.with_repeats(state, entry, contents, edited), author)
 
         await self.log.commit(decide)
 

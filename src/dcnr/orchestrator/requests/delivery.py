@@ -65,6 +65,7 @@ def parse_entry(data: bytes) -> dict[str, Any]:
             "do": SUBMIT,
             "example": RatedExample.from_json(entry["example"]),
             "unix_s": checked_time(entry["unix_s"]),
+            "edited": str(entry.get("edited", "")),
             **own,
         }
     except (InvalidData, ValueError, TypeError, KeyError, OverflowError, RecursionError) as error:
