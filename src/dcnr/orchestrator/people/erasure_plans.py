@@ -21,7 +21,6 @@ from dcnr.orchestrator.releases import StoredReleases
 from dcnr.people import corrections, moderation, versions
 from dcnr.people.directory import Directory, Person
 from dcnr.people.erasure import Plan, digest, is_name_of
-from dcnr.people.examples import RatedExample
 from dcnr.people.set_aside import SetAside
 from dcnr.people.submission import APPROVED, REPLACED, WITHDRAWN, Submission
 from dcnr.people.submissions import is_frozen_name
@@ -31,7 +30,6 @@ from dcnr.trust.evidence import described, description_key
 from dcnr.trust.responses import WrongResponse
 
 _ID_DIGITS = 12
-_QUESTION_CHARACTERS = 80
 
 
 @dataclass(eq=False, repr=False)
@@ -81,7 +79,8 @@ class ErasurePlans:
             "invites": list(person.invites),
             "namesakes": await self.namesakes(person),
         }
-        subjects = await concurrently(self.effects, self._subject, [submission.id for submission in derived])
+        derived_ids = [submission.id for submission in derived]
+        subjects = await concurrently(self.effects, lambda id: self.submissions.title(state.by_id[id]), derived_ids)
         directory = await self.directory.fresh()
         going = state.by_author.get(person.id, {})
         files = {id: submission.document["name"] for id, submission in going.items() if submission.document}
@@ -106,14 +105,6 @@ class ErasurePlans:
             subjects={str(submission.number): subject for submission, subject in zip(derived, subjects, strict=True)},
             seen=digest(person.erasure, going, in_use, earlier, datasets, (version.id for version in returning)),
         )
-
-    async def _subject(self, id: str) -> str:
-        """Returns the name of a document, or the beginning of an example's question."""
-        if document := self.submissions.log.state.by_id[id].document:
-            return str(document["name"])
-        text = await self.submissions.text(id)
-        question = "" if text is None else RatedExample.from_bytes(text).prompt[-1]["content"]
-        return " ".join(question.split())[:_QUESTION_CHARACTERS]
 
     async def namesakes(self, person: Person) -> list[str]:
         """Returns the ids of the others who have or had a person's name, also of those whose addition waits for a governor."""

@@ -350,16 +350,17 @@ class StoredSubmissions:
             submission = own.get(id) or state.by_id.get(id)
             if submission is None or not (submission.author == person or person in submission.reviews):
                 continue
-            title = "" if id in state.private and submission.author != person else await self._title(submission)
+            title = "" if id in state.private and submission.author != person else await self.title(submission)
             found[given] = {"number": submission.number, "title": title} | self._status(submission)
         return {"submissions": found}
 
-    async def _title(self, submission: Submission) -> str:
+    async def title(self, submission: Submission) -> str:
         """Returns a document's name, or the beginning of an example's question; '' = the text is deleted."""
         if submission.document:
             return "" if submission.status == WITHDRAWN else str(submission.document["name"])
         text = await self.text(submission.id)
-        return "" if text is None else str(RatedExample.from_bytes(text).prompt[-1]["content"][:_TITLE_CHARACTERS])
+        question = "" if text is None else RatedExample.from_bytes(text).prompt[-1]["content"]
+        return " ".join(question.split())[:_TITLE_CHARACTERS]
 
     async def histories(self, submissions: Sequence[Submission]) -> list[list[Entry]]:
         """Reads the log entries that have reviewed or moderated each submission, except damaged ones."""
