@@ -78,13 +78,14 @@ export const draftItem = (me, name) => `dcnr-draft/${me.person ?? "gateway"}/${n
 export const draftsOf = (me, prefix) => storage.names(draftItem(me, prefix));
 
 // Like `useState`, but the value stays in the browser under a person's `name` for it. Setting no value discards the
-// draft.
+// draft as it was in that render, so a late reply spares what has been typed since, also in another tab.
 export function useDraft(me, name, initial = "") {
   const [, redraw] = useState();
   const item = draftItem(me, name);
   useOtherTabs(redraw);
+  const rendered = storage.getText(item);
   function set(value) {
-    storage.set(item, value);
+    if (value !== undefined || storage.getText(item) === rendered) storage.set(item, value);
     redraw({});
   }
   return [storage.get(item) ?? initial, set];

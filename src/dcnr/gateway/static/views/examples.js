@@ -65,6 +65,7 @@ function Writing({ me, editing, onDone }) {
     if (content === before.question.trim() && chosen === before.answer) return setSaid(t("examples.unchanged"));
     setOffer({
       typed: true,
+      discardDraft: setDraft,
       replaces: editing?.id,
       examples: [{ ...old, prompt: [...old.prompt.slice(0, -1), { role: "user", content }], chosen }],
     });
@@ -83,7 +84,7 @@ function Writing({ me, editing, onDone }) {
         if (!error.reply) throw error;
         setSaid(t("examples.both_stay"));
       });
-    if (offer.typed) setDraft();
+    offer.discardDraft?.();
     onDone();
   });
   function onClose(reply) {
