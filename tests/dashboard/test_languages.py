@@ -117,7 +117,7 @@ async def other_views(tour):
     await tour.look("pair", ".pair")
     await tour.look("releases", "tbody a", "releases")
     await tour.look("provenance", ".provenance", "releases/r")
-    await tour.look("devices", "main .card + .card:not(.provenance)", "devices")
+    await tour.look("devices", "main .card:not(.provenance) button", "devices")
     await tour.look("help", ".picture", "help")
     await tour.look("totals", ".training", "totals")
 

@@ -371,7 +371,7 @@ async def test_a_pair_does_not_say_which_answer_is_whose():
             pair = json.loads(
                 (await call("/api/v1/vote/pair", {"question": "Hi", "seed": 1}))[1].removeprefix("data: ")
             )
-            assert pair.keys() == {"receipt", "prompt", "sources", "a", "b"}
+            assert pair.keys() == {"receipt", "vote", "prompt", "sources", "a", "b"}
             assert pair["a"] == pair["b"] == {"text": "Hello, world!", "cut": False, "citations": []}
             ballot = {"receipt": pair["receipt"], "pick": "a"}
             assert (await call("/api/v1/vote/ballot", ballot, BEN))[0] == 403
