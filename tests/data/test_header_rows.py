@@ -104,3 +104,8 @@ def test_words_above_questions_are_a_header_in_any_language(names, step):
 )
 def test_a_first_record_is_no_header_of_questions(data):
     assert ": " not in seen("a.csv", data)
+
+
+def test_an_answer_in_words_below_answers_with_numbers_begins_no_table():
+    rows = "Question,Answer\nWhen is it?,At 7 pm\nHow much?,60 a year\nWho rows?,Ann\nHow many?,12\nWho steers?,Ben"
+    assert seen("a.csv", rows).endswith("Question: Who steers? | Answer: Ben")

@@ -19,6 +19,7 @@ from dcnr.data.documents.table_headers import (
     is_guessed_header,
     is_indented,
     is_marked,
+    is_question,
     is_value_word,
     shape,
     texts,
@@ -157,7 +158,7 @@ class _Table:
         text, names, shapes = row[column].text, self._names[column], self._shapes[column]
         if not text:
             return 0
-        if text in self._texts[column]:
+        if text in self._texts[column] or (is_question(text) and is_question(self.first_row[column].text)):
             return -1
         own = shape(text)
         if column and own in shapes and own not in WORD_SHAPES:  # Most cells of a long table end here.

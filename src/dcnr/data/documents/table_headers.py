@@ -21,8 +21,7 @@ SAMPLE_ROWS = 50
 WORD_SHAPES = frozenset(("Word", "word"))
 """The shapes of texts without digits."""
 _SHORT_NAME = re.compile(r"(\S+ )?\S*[^\s.?。？؟]")
-_QUESTION = re.compile(r"\S+ .+[?؟]|.+？")
-"""A question of several words. One word, such as "Where?", is rather the label of a form."""
+_QUESTION = re.compile(r"\S++ .+[?؟]|.+？")
 _CACHED_SHAPES = 1024
 _NUMBER_KIND = "9"
 _UNIT = re.compile(r"[(\[]\D+[)\]]|(in )?([€$£¥%]|EUR|USD|GBP|CHF|[Ee]uros?|[kcm]?[gml]|min|h|°[CF]|kWh?|m[²³])(/\w+)?")
@@ -242,7 +241,7 @@ def _heads_questions(row: Row, below: list[Row]) -> bool:
     if not all(map(_SHORT_NAME.fullmatch, texts(row))):
         return False
     columns = zip(*map(texts, below), strict=True)
-    return any(sum(bool(_QUESTION.fullmatch(text)) for text in column) > len(column) / 2 for column in columns)
+    return any(sum(map(is_question, column)) > len(column) / 2 for column in columns)
 
 
 def _has_data(row: Row, below: list[Row]) -> bool:
@@ -287,6 +286,11 @@ def _is_series(first: str, second: str) -> bool:
 
 def is_column_name(text: str) -> bool:
     return bool(_COLUMN_NAME.fullmatch(fold_in_place(text)))
+
+
+def is_question(text: str) -> bool:
+    """Whether a text is a question of several words. One word, such as "Where?", is rather the label of a form."""
+    return bool(_QUESTION.fullmatch(text))
 
 
 def is_value_word(text: str) -> bool:
