@@ -75,6 +75,8 @@ class Script:
         self.checker = Checker(orchestrator.store.objects)
         self.counts, self.trace, self._numbers = Counter(), [], itertools.count(1)
         self._questions = {name: [] for name in PEOPLE}
+        self._submitted = set()
+        """The items whose submission a tab has confirmed. A cancel in the other tab must leave them alone."""
 
     async def run(self, steps):
         tab = self._tabs[0]
@@ -94,7 +96,9 @@ class Script:
         self.checker.check_any_screen(tab.name, tab.screen)
         if not tab.fault:
             self.checker.check_connected_screen(tab.name, tab.screen)
-        if not tab.screen["dialog"]:
+        if tab.submitting and not tab.screen["dialog"]:
+            self._submitted.add(tab.submitting)
+            self.checker.canceled.discard(tab.submitting)
             tab.submitting = ""
         if not any(other.fault for other in self._tabs if other.name == tab.name):
             self.checker.check_canceled(tab.name)
@@ -137,7 +141,7 @@ class Script:
     def _leave(self, tab):
         """Cancels what a tab is doing. What has not left it must never happen, and a submission is taken back in any case."""
         self.checker.asked.subtract(tab.unsent)
-        if tab.submitting:
+        if tab.submitting and not (tab.submitting in self._submitted and self.checker.is_stored(tab.submitting)):
             self.checker.canceled.add(tab.submitting)
             self.checker.asked["withdraw", tab.submitting] += 1
         tab.unsent, tab.submitting = [], ""
