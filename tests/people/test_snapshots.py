@@ -181,7 +181,8 @@ def test_a_state_that_is_restored_at_any_time_equals_the_replay_in_every_field(k
         rng, replayed, resumed = random.Random(seed), kind(), kind()
         for step in range(150):
             with suppress(DCNRError):
-                decided = decide(replayed, rng) or {"do": "of a later version"}
+                decision = decide(replayed, rng)
+                decided = decision if isinstance(decision, dict) else {"do": "of a later version"}
                 entry = json_bytes(
                     labels.concealed(decided, "")[0] if step % 2 and labels.text_in(decided) else decided
                 )
