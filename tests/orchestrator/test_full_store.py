@@ -6,7 +6,7 @@ from dcnr.orchestrator.requests.full_store import _ADDING, adds_data
 from dcnr.protocol import messages as m
 
 READING = "List", "Get", "Read", "Search", "Plan"
-REMOVING = {m.RevokeJoinLink, m.CloseVote, m.CancelTraining, m.CleanUp, m.ErasePerson}
+REMOVING = {m.RevokeJoinLink, m.CloseVote, m.CancelTraining, m.CleanUp, m.ErasePerson, m.RetireDocument}
 OF_PRODUCERS = {m.AnnounceGateway, m.ReportTraining, m.ModerateSubmission, m.SetOrganizer}
 BY_CONTENT = {
     m.ChangePerson,
