@@ -242,6 +242,8 @@ def test_only_deleted_files_are_pruned_and_they_can_be_restored(run, tmp_path):
     share.rename(tmp_path / "unmounted")
     write(share, {"NOT_MOUNTED": ""})
     assert added(run, share, "--prune", code=1) == {"share/NOT_MOUNTED": "skipped", str(share): "failed"}
+    own = " ".join(str(one["number"]) for one in run("documents", "list", "--json") if "theirs" not in one["name"])
+    assert f"`dcnr documents remove {own}`" in run("documents", "add", share, code=1)
     shutil.rmtree(share)
     (tmp_path / "unmounted").rename(share)
     shutil.rmtree(share / "old")
@@ -254,6 +256,64 @@ def test_only_deleted_files_are_pruned_and_they_can_be_restored(run, tmp_path):
     assert "share/old/a.md" not in added(run, share, "--prune")
     run("documents", "remove", "b.md")
     assert (len(names(run)), names(run, "history")) == (3, [])
+
+
+@pytest.fixture
+def quick_reader(monkeypatch):
+    """Reads files without starting a process for each."""
+
+    async def read_here(self, name, data):
+        return read(name, data.decode()), ""
+
+    monkeypatch.setattr(Reader, "read", read_here)
+
+
+@pytest.mark.usefixtures("quick_reader")
+def test_only_a_document_that_somebody_else_has_removed_stays_out(run, local, tmp_path, monkeypatch):
+    club = write(tmp_path / "club", {"fees.md": "Thirty euros.", "keys.md": "Ask Ana.", "oars.md": "Oil them."})
+    added(run, club)
+    added(run, write(club, {"fees.md": "It is free."}))
+    ids = {one["name"]: one["id"] for one in run("documents", "list", "--json")}
+    with dcnr.connect(local.address) as net:
+        net.moderate(ids["club/fees.md"], "delete")
+        net.retire_document(ids["club/oars.md"])
+    run("documents", "remove", "keys.md")
+    with monkeypatch.context() as patch:  # The history has expired.
+        patch.setattr("dcnr.client.blocking.Client.document_history", lambda _: [])
+        assert added(run, club, "--prune") == {"club/fees.md": "kept", "club/keys.md": "added", "club/oars.md": "added"}
+    assert "somebody has removed its document; --overwrite" in run("documents", "add", club)
+    (record,) = (tmp_path / "state/documents").iterdir()
+    before = record.read_text()
+    assert added(run, club, "--overwrite")["club/fees.md"] == "added"
+    run("documents", "remove", "fees.md")
+    record.write_text(before.replace(ids["club/fees.md"], "an id that an older backup lacks"))
+    assert added(run, club)["club/fees.md"] == "added"
+
+
+@pytest.mark.usefixtures("quick_reader")
+def test_a_folder_is_restored_without_rejected_editions_and_removed_after_a_question(run, local, tmp_path, monkeypatch):
+    club = write(tmp_path / "club", {"fees.md": "It is free.", "keys.md": "Ask Ana.", "oars.md": "Oil them."})
+    added(run, club)
+    chosen = run("documents", "list", "--json")[0]["number"]
+    with dcnr.connect(local.address) as net:
+        net.add_document(replace(edition("Thirty euros."), name="club/fees.md"))
+    run("documents", "choose", chosen)
+    for name in ("keys.md", "fees.md"):
+        (club / name).unlink()
+        output = run("documents", "add", club, "--prune")
+        assert (f"pruned    club/{name}" in output, "1 pruned" in output) == (True, True)
+        assert [one["name"] for one in run("documents", "restore", "club", "--json")] == [f"club/{name}"]
+    assert run("documents", "list", "--json")[0]["number"] == chosen
+
+    run("documents", "remove", chosen)
+    added(run, write(club, {"keys.md": "Ask Ana."}))
+    for file in club.iterdir():
+        file.unlink()
+    assert "`dcnr documents remove club/`" in run("documents", "add", club, code=1)
+    monkeypatch.setattr("dcnr.cli.documents.sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    run("documents", "remove", "club/", typed="\n", code=1)
+    run("documents", "remove", "club/", typed="y\n")
+    assert names(run) == []
 
 
 async def test_a_large_pdf_is_uploaded_for_review_and_a_larger_one_is_refused(run, local):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 import typer
 
 from dcnr.cli.connection import find_network, open_client
-from dcnr.cli.documents_add import add, consequences, delete_search_index, name_namesakes, name_outdated
+from dcnr.cli.documents_add import add, consequences, delete_search_index, name_namesakes, name_outdated, read_origins
 from dcnr.cli.documents_encoder import encoder
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
@@ -154,18 +154,24 @@ def restore(
     A name means the newest version in the history, and a folder its pruned documents. A version in use goes into the history.
     """
     with open_client(network) as net:
-        versions = net.document_history()
-        for version in dict.fromkeys(version for name in names for version in _in_history(name, versions)):
+        documents, versions = net.documents(), net.document_history()
+        for version in dict.fromkeys(version for name in names for version in _in_history(name, documents, versions)):
             note = consequences(_carried_out(net.restore_document(version.id), version))
             fields = {"name": version.name, "number": version.number}
             print_result(json, fields, f"restored {version}{note and ': '}{note}")
 
 
-def _in_history(given: str, versions: Sequence[Mapping[str, Any]]) -> list[_Version]:
-    """Returns the versions that an argument of ``restore`` means."""
+def _in_history(given: str, documents: Sequence[DocumentInfo], versions: Sequence[Mapping[str, Any]]) -> list[_Version]:
+    """Returns the versions that an argument of ``restore`` means. A folder brings back no second edition of a name, which may have
+    lost a choice: only the one that was in use last."""
     newest = {version["lineage"]: version for version in versions}.values()
     folder = f"{Path(given).as_posix()}/"
-    offered = [version for version in newest if not (version["in_use"] and version["name"].startswith(folder))]
+    names_in_use = {name for document in documents for name in (document.name, document.added_as)}
+    pruned = (version for version in newest if not version["in_use"] and version["name"] not in names_in_use)
+    last = {version["name"]: version for version in sorted(pruned, key=lambda version: version["seen"])}
+    offered = [
+        version for version in newest if not version["name"].startswith(folder) or last.get(version["name"]) is version
+    ]
     numbered = [version for version in versions if given in (str(version["number"]), version["id"])]
     return _meant(given, list(map(_Version.of, numbered or offered)), "history")
 
@@ -201,7 +207,7 @@ def remove(
     names: Annotated[
         list[str], typer.Argument(help="Numbers, names or folders, as `dcnr documents list` or `history` shows them.")
     ],
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask before other versions are deleted too.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask before several documents or versions go.")] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
@@ -216,7 +222,7 @@ def remove(
         for version, others in going.items():
             along = ", ".join(map(str, others))
             warn(f"This deletes {version}{along and ', with its other versions '}{along}.")
-        must_ask = any(going.values()) and sys.stdin.isatty() and not yes
+        must_ask = (len(going) > 1 or any(going.values())) and sys.stdin.isatty() and not yes
         if must_ask and not agrees("Nothing can bring that back. Delete it?"):
             raise typer.Exit(1)
         delete_search_index()
@@ -226,6 +232,9 @@ def remove(
             note = consequences(reply)
             fields = {key: reply[key] for key in ("datasets", "corrections") if key in reply}
             print_result(json, {"name": version.name} | fields, f"removed {version.name}{note and ': '}{note}")
+        lineages = {document.lineage for document in documents} | {old["lineage"] for old in versions}
+        with suppress(OSError):  # On a full disk, the next `add` of these files needs --overwrite.
+            read_origins(net, net.documents()).forget(lineages)
         tell_mirrored(net, "people")
 
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shlex
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -18,16 +19,19 @@ from dcnr.cli.examples import corrections_note
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import agrees, moment, print_result, warn
 from dcnr.cli.show.progress import progress_bar
-from dcnr.errors import InvalidData
+from dcnr.errors import InvalidData, UnknownName
 from dcnr.roles.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
+    from dcnr.data.documents.origins import Origins
     from dcnr.documents.content.passages import DocumentText
     from dcnr.protocol.messages import DocumentInfo
 
 Read = Callable[[str, bytes], "tuple[DocumentText, str]"]
 """Reads a file, given its name and content. Returns its document, and a note on doubts."""
+_WORDS = {"removed": "pruned"}
+"""The results that people read under another word than programs do."""
 
 
 def add(
@@ -44,7 +48,10 @@ def add(
         bool, typer.Option("--yes", help="Download the encoder for search by meaning without asking.")
     ] = False,
     overwrite: Annotated[
-        bool, typer.Option("--overwrite", help="Replace and prune uploaded and restored versions without asking.")
+        bool,
+        typer.Option(
+            "--overwrite", help="Replace and prune uploaded and restored versions, and add removed documents again."
+        ),
     ] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
@@ -68,7 +75,8 @@ def add(
             run.origins.save()
             runner.run(reader.aclose())
     counts, listed = run.counts, run.listed
-    warn(", ".join(f"{count:,} {result}" for result, count in counts.items()) or "no files were found")
+    totals = (f"{count:,} {_WORDS.get(result, result)}" for result, count in counts.items())
+    warn(", ".join(totals) or "no files were found")
     name_outdated(document for document in listed.documents if document.lineage not in run.handled)
     name_namesakes(listed.documents)
     readable = any(counts[result] for result in ("added", "replaced", "reread", "unchanged", "kept"))
@@ -83,8 +91,6 @@ class _Run:
     """One run of the command. It reports the result for each file."""
 
     def __init__(self, net: Client, read: Read, *, overwrite: bool, json: bool) -> None:
-        from dcnr.data.documents.origins import Origin, Origins
-
         self._net, self._read, self._overwrite, self._json = net, read, overwrite, json
         self.listed = net.document_list()
         self._in_use = {document.lineage: document for document in self.listed.documents}
@@ -93,12 +99,7 @@ class _Run:
         for document in self.listed.documents:
             if document.added_as:
                 self.by_name.setdefault(document.added_as, []).append(document)
-        status = net.status()
-        self.origins = Origins(
-            state_folder() / "documents" / f"{status.community or status.descriptor.peer}.json",
-            {*self._in_use, *(version["lineage"] for version in net.document_history())},
-            {name: Origin(name, oldest.lineage, oldest.source_sha256) for name, (oldest, *_) in self.by_name.items()},
-        )
+        self.origins = read_origins(net, self.listed.documents)
         self.counts = Counter[str]()
         self.handled: set[str] = set()
         """The lineages of the documents that the report names."""
@@ -107,7 +108,7 @@ class _Run:
         note = "; ".join(filter(None, notes))
         self.counts[result] += 1
         if self._json or result != "unchanged":
-            line = f"{result:9} {name}{note and ': '}{note}"
+            line = f"{_WORDS.get(result, result):9} {name}{note and ': '}{note}"
             print_result(self._json, {"name": name, "result": result, "note": note}, line)
 
     def named_files(self, paths: Iterable[Path]) -> dict[Path, str]:
@@ -149,25 +150,38 @@ class _Run:
         if known:
             self.handled.add(known.lineage)
         if known and same_file and known.reader >= READER_VERSION:
-            self.origins.remember(path, Origin(name, known.lineage, sha256))
+            self.origins.remember(path, Origin(name, known.lineage, sha256, known.id))
             self._report(name, "unchanged")
             return
         objection = _uploaded(known)
         if not objection and origin and origin.source_sha256 == sha256:
             objection = "the file is unchanged, and its version has gone into the history"
+        if not known and self._was_removed(path, sha256):
+            objection = "the file is unchanged, and somebody has removed its document"
         if not same_file and not self._may_overwrite(name, objection, "Put this file in use"):
             return
         document, note = self._read(name, data)
         reply = self._send(document, known.id if known else origin.lineage if origin else "")
         if reply is None:
             return
-        self.origins.remember(path, Origin(name, reply["lineage"], sha256))
+        self.origins.remember(path, Origin(name, reply["lineage"], sha256, reply["id"]))
         self.handled.add(reply["lineage"])
         if same_file:
             self._report(name, "reread", note, _addressing(document), corrections_note(reply))
         else:
             result = "replaced" if reply["replaced"] else "added"
             self._report(name, result, note, _addressing(document), _namesakes(reply), consequences(reply))
+
+    def _was_removed(self, path: Path, sha256: str) -> bool:
+        """Whether somebody else has deleted the document of an unchanged file. One that was pruned and has expired does not count."""
+        origin = self.origins.gone.get(path)
+        if origin is None or origin.source_sha256 != sha256:
+            return False
+        try:
+            events = self._net.submission(origin.version)["history"]
+        except UnknownName:  # The store comes from an older backup.
+            return False
+        return not events or events[-1]["action"] != "retire"
 
     def _send(self, document: DocumentText, replaces: str) -> dict[str, Any] | None:
         """Adds a document, and returns the reply; ``None`` = the user keeps the version that has taken this file's place."""
@@ -195,7 +209,7 @@ class _Run:
         self._report(name, "kept", objection, "--overwrite overrules that")
         return False
 
-    def report_missing(self, folders: Iterable[Path], *, prune: bool) -> None:
+    def report_missing(self, folders: Collection[Path], *, prune: bool) -> None:
         """Reports the documents whose files are no longer found in these folders, and prunes those that are deleted."""
         from dcnr.data.documents.folders import missing
         from dcnr.data.documents.reader import FORMATS
@@ -207,7 +221,11 @@ class _Run:
             hiding |= missing(folder, [path for path in added if folder in path.parents], FORMATS)
         for folder, count in Counter(filter(None, hiding.values())).items():
             cause = f"it is empty or cannot be read, like a disk that is not mounted, so its documents stay ({count:,})"
-            self._report(str(folder), "failed" if prune else "skipped", cause, "if it is not needed, delete it")
+            advice = "if you have emptied it yourself, delete the empty folder, and --prune takes them"
+            if folder in folders:
+                lineages = {by_path[path].lineage for path in hiding if hiding[path] == folder}
+                advice = f"if its files are gone for good, `{self._removal(folder, lineages)}` deletes the documents"
+            self._report(str(folder), "failed" if prune else "skipped", cause, advice)
         for path in (path for path, folder in hiding.items() if folder is None):
             origin = by_path[path]
             document = self._in_use[origin.lineage]
@@ -216,6 +234,13 @@ class _Run:
                 self._report(origin.name, "vanished", "--prune moves its document into the history")
             elif self._may_overwrite(origin.name, _uploaded(document), "The file is gone. Prune the document"):
                 self._prune(path, document)
+
+    def _removal(self, folder: Path, lineages: set[str]) -> str:
+        """Returns the command that removes a folder's documents: by its name, unless that means other documents."""
+        name = f"{folder.name}/"
+        named = {document.lineage for document in self.listed.documents if document.name.startswith(name)}
+        numbers = sorted(self._in_use[lineage].number for lineage in lineages)
+        return f"dcnr documents remove {shlex.quote(name) if named == lineages else ' '.join(map(str, numbers))}"
 
     def _prune(self, path: Path, document: DocumentInfo) -> None:
         origin, reply = self.origins.by_path[path], self._net.retire_document(document.id)
@@ -226,6 +251,19 @@ class _Run:
         delete_search_index()
         undo = f"`dcnr documents restore {document.number}` brings it back"
         self._report(origin.name, "removed", undo, consequences(reply))
+
+
+def read_origins(net: Client, documents: Sequence[DocumentInfo]) -> Origins:
+    """Returns this machine's record of the files that it has added to a network, which has these ``documents`` in use."""
+    from dcnr.data.documents.origins import Origin, Origins
+
+    status = net.status()
+    oldest = {document.added_as: document for document in reversed(documents) if document.added_as}
+    return Origins(
+        state_folder() / "documents" / f"{status.community or status.descriptor.peer}.json",
+        {document.lineage for document in documents} | {version["lineage"] for version in net.document_history()},
+        {name: Origin(name, first.lineage, first.source_sha256, first.id) for name, first in oldest.items()},
+    )
 
 
 def _uploaded(document: DocumentInfo | None) -> str:

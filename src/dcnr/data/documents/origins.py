@@ -21,6 +21,8 @@ class Origin(NamedTuple):
     lineage: str
     source_sha256: str
     """Hash of the file at that time; '' = it has been pruned since."""
+    version: str
+    """Id of the version that the file became."""
 
 
 class Origins:
@@ -33,11 +35,18 @@ class Origins:
     def __init__(self, record: Path, lineages: Collection[str], by_name: Mapping[str, Origin]) -> None:
         self._record = record
         self.by_path: dict[Path, Origin] = {}
+        self.gone: dict[Path, Origin] = {}
+        """The origins of the documents that the store no longer has, unless this machine has pruned or removed them."""
         with suppress(OSError, ValueError, TypeError):
             rows = json.loads(read_file(record))
             if isinstance(rows, dict):
                 rows = [(path, *by_name[name]) for name, path in rows.items() if name in by_name]
-            self.by_path = {Path(path): Origin(*origin) for path, *origin in rows if origin[1] in lineages}
+            for path, *fields in rows:
+                origin = Origin(*fields)
+                if origin.lineage in lineages:
+                    self.by_path[Path(path)] = origin
+                elif origin.source_sha256:
+                    self.gone[Path(path)] = origin
         self._paths = {origin.lineage: path for path, origin in self.by_path.items()}
         self._taken = {origin.name for path, origin in self.by_path.items() if path.exists()}
 
@@ -58,10 +67,18 @@ class Origins:
         if former in self.by_path and self.by_path[former].lineage == origin.lineage:
             del self.by_path[former]
         self.by_path[path], self._paths[origin.lineage] = origin, path
+        self.gone.pop(path, None)
+
+    def forget(self, lineages: Collection[str]) -> None:
+        """Deletes from the record those of these documents that are gone, so that their files count as new."""
+        left = {path: origin for path, origin in self.gone.items() if origin.lineage not in lineages}
+        if left != self.gone:
+            self.gone = left
+            self.save()
 
     def save(self) -> None:
         files.make_private_folder(self._record.parent)
-        rows = [(str(path), *origin) for path, origin in self.by_path.items()]
+        rows = [(str(path), *origin) for path, origin in (self.gone | self.by_path).items()]
         replace_whole(self._record, json.dumps(rows).encode())
 
 
