@@ -177,7 +177,7 @@ class Additions:
             taken.append(id)
             id, data = state.text_of(document, author.id, taken)
         if id not in state.by_id:
-            if author.id:
+            if author.id or (addition.is_upload and not addition.message.replaces and addition.delivered is None):
                 moderation.check_new(state, document.source_sha256)
             if author.id and addition.delivered is None:
                 self._submissions.count(author, math.ceil(len(data) / EXAMPLE_BYTES))
