@@ -49,6 +49,13 @@ async def test_no_tap_of_an_organizer_destroys_a_document_unasked():
         await page.goto(f"{url}/#/organize/documents")
         await shows(page, text("library.others_review"))
         assert await page.get_by_role("link", name=text("library.to_review")).count() == 0
+        await shows(page, "club/rules.md")
+        cards = ("organize.attention", "documents.all", "upload.title", "unanswered.title", "moderation.title")
+        assert await page.locator("main h2").all_inner_texts() == [text(card) for card in cards]
+
+        await page.locator("input[name=file]").set_input_files(file("copy.md", RULES))
+        await press("upload.submit", page)
+        await shows(page, text("failure.duplicate_document"))
 
         await date(documents, "2205")
         await shows(page, text("failure.far_date"))
@@ -89,3 +96,7 @@ async def test_no_tap_of_an_organizer_destroys_a_document_unasked():
         await press("documents.remove", dialog)
         await shows(page, text("documents.removed", name="prices.md"))
         assert (listed(), orchestrator.ask(m.ListHistory())["versions"]) == ([], [])
+
+        orchestrator.ask(m.AddDocument(text=read("elsewhere.md", "The key is at the bar.").to_bytes()))
+        await page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")  # It polls at once.
+        await documents.filter(has_text="elsewhere.md").wait_for()

@@ -23,11 +23,20 @@ function useAnswerOf(load, afterFailure) {
   return [answer, () => follow(load().then((data) => ({ data }), onError))];
 }
 
+const errorBesideData = (error, { data }) => ({ data, error });
+
 // Returns the answer of `load`, which is called now and when `inputs` change, and a function that calls it again.
 // After a failure, the earlier data stays.
 export function useFetched(load, inputs = []) {
-  const [answer, reload] = useAnswerOf(load, (error, { data }) => ({ data, error }));
+  const [answer, reload] = useAnswerOf(load, errorBesideData);
   useEffect(() => void reload(), inputs);
+  return [answer, reload];
+}
+
+// Like `useFetched`, but it polls.
+export function usePolled(load) {
+  const [answer, reload] = useAnswerOf(load, errorBesideData);
+  usePolling(reload, []);
   return [answer, reload];
 }
 

@@ -3,8 +3,8 @@
 import { Confirm } from "../../dialogs.js";
 import { Failure } from "../../failures.js";
 import { send } from "../../live.js";
-import { useFetched, useLoaded } from "../../loading.js";
-import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
+import { useLoaded, usePolled } from "../../loading.js";
+import { Card, Empty, Search, useSome } from "../../parts.js";
 import { useReport } from "../../report.js";
 import { Corrections, Notice } from "../../submissions.js";
 import { t } from "../../texts.js";
@@ -158,18 +158,28 @@ async function fetchDocuments() {
 
 function View({ me }) {
   const [summary, reloadSummary] = useLoaded(() => organize("documents"));
-  const [{ data, error }, load] = useFetched(fetchDocuments);
-  const reload = () => Promise.all([load(), reloadSummary()]);
+  const [{ data: list, error }, load] = usePolled(fetchDocuments);
+  const [actionCount, setActionCount] = useState(0);
+  function reload() {
+    setActionCount((count) => count + 1);
+    return Promise.all([load(), reloadSummary()]);
+  }
+  // The cards appear together, so that none is pushed away under a finger.
+  if (!(list || error) || !(summary.data || summary.error)) return html`<${Empty}>${t("common.loading")}<//>`;
+  // Without an element around them, Preact misplaces the cards that follow a replaced one.
   return html`
-    <${Waiting} summary=${summary.data} />
-    <${Failure} error=${data && error} />
-    <${Asked} answer=${data ? { data } : { error }}>
-      ${(list) => html`
-        <${Library} list=${list} reload=${reload} />
-        <${Upload} me=${me} list=${list} organizing onChanged=${reload} />
-        <${History} versions=${list.versions} reload=${reload} />`}
-    <//>
-    <${Moderation} me=${me} changes=${data} onChange=${load} />`;
+    <div class="column">
+      <${Waiting} summary=${summary.data} />
+      <${Failure} error=${error} />
+      ${
+        list &&
+        html`
+          <${Library} list=${list} reload=${reload} />
+          <${Upload} me=${me} list=${list} organizing onChanged=${reload} />
+          <${History} versions=${list.versions} reload=${reload} />`
+      }
+      <${Moderation} me=${me} changes=${actionCount} onChange=${load} />
+    </div>`;
 }
 
 async function attention() {
