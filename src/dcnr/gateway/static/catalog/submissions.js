@@ -162,16 +162,6 @@ export default {
   "upload.readers": {
     en:
       "<b>Who can read it:</b> its reviewers, and those who run the community or a standby. Once it is approved, " +
-      "also everybody with a key or personal link, and every machine that has joined. There are no permissions per " +
-      "document.",
-    de:
-      "<b>Wer es lesen kann:</b> alle, die es prüfen oder die Community oder einen Ersatzserver betreiben. Sobald " +
-      "es angenommen ist, auch alle mit Schlüssel oder persönlichem Link und jeder beigetretene Rechner. Rechte " +
-      "für einzelne Dokumente gibt es nicht.",
-  },
-  "upload.readers_trusted": {
-    en:
-      "<b>Who can read it:</b> its reviewers, and those who run the community or a standby. Once it is approved, " +
       "also everybody with a key or personal link. There are no permissions per document.",
     de:
       "<b>Wer es lesen kann:</b> alle, die es prüfen oder die Community oder einen Ersatzserver betreiben. Sobald " +
@@ -180,19 +170,15 @@ export default {
   },
   "upload.machines": {
     en:
-      "<b>Volunteers' machines get its passages</b> when they train on a correction that cites them, and when they " +
-      "compute an answer.",
+      "<b>Trusted machines and members' machines get its text</b>, to search it, to answer and to train. Guests' " +
+      "machines do not.",
     de:
-      "<b>Rechner von Freiwilligen erhalten Textstellen daraus</b>, wenn sie mit einer Korrektur trainieren, die " +
-      "diese zitiert, und wenn sie eine Antwort berechnen.",
+      "<b>Vertrauenswürdige Rechner und die von Mitgliedern erhalten den Text</b>, zum Suchen, Antworten und " +
+      "Trainieren. Rechner von Gästen erhalten ihn nicht.",
   },
   "upload.machines_trusted": {
-    en:
-      "<b>Volunteers' machines get its passages</b> when they train on a correction that cites them, and when they " +
-      "compute an answer, which only trusted machines do.",
-    de:
-      "<b>Rechner von Freiwilligen erhalten Textstellen daraus</b>, wenn sie mit einer Korrektur trainieren, die " +
-      "diese zitiert, und wenn sie eine Antwort berechnen. Antworten berechnen nur vertrauenswürdige Rechner.",
+    en: "<b>Only trusted machines get its passages</b>, to answer and to train.",
+    de: "<b>Nur vertrauenswürdige Rechner erhalten Textstellen daraus</b>, zum Antworten und Trainieren.",
   },
   "upload.withdrawal": {
     en:

@@ -16,7 +16,7 @@ export const nameOf = (document) => document.distinct_name || document.name;
 
 const Audience = ({ trustedOnly }) => html`
   <ul class="audience">
-    <li>${rich(trustedOnly ? "upload.readers_trusted" : "upload.readers")}</li>
+    <li>${rich("upload.readers")}</li>
     <li>${rich(trustedOnly ? "upload.machines_trusted" : "upload.machines")}</li>
     <li>${rich("upload.withdrawal")}</li>
   </ul>`;
