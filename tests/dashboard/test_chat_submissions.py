@@ -45,6 +45,7 @@ async def a_discarded_correction_is_not_stored(page, orchestrator):
     await page.context.set_offline(True)
     async with page.expect_event("requestfailed", lambda request: "/submissions" in request.url):
         await press(page, "Submit")
+    await page.get_by_role("dialog").get_by_text("The page keeps trying").wait_for()
     await discard(page)
     await page.context.set_offline(False)
     await answered(page, "Two?")

@@ -107,7 +107,7 @@ async def cites(tab, model, club):
 
     del club.store.documents["spa"]
     await page.reload()
-    await shows(page, f"[{number}] This passage was removed", "At 9")
+    await shows(page, f"[{number}] This passage is no longer", "At 9")
     assert await page.locator(".citation").count() == 0
 
 
@@ -209,7 +209,7 @@ async def opens_a_linked_passage(tab, club):
     await shows(page, "has been read in again", former.text, rules[0].text)
     del club.store.documents["rules"]
     await page.reload()
-    await shows(page, "This passage was removed")
+    await shows(page, "This passage is no longer")
     assert await page.evaluate("localStorage.getItem('dcnr-link-target')") is None
 
 

@@ -217,4 +217,4 @@ async def test_from_an_upload_and_a_cited_answer_to_the_vote_on_a_new_base(local
         # The correction has brought its passage into the dataset.
         assert "community-v1" in await run(local, "documents", "remove", "rules.md")
         await visit(page, ana, "chat")
-        await look(page, "removed", "[1] This passage was removed")
+        await look(page, "removed", "[1] This passage is no longer")

@@ -5,7 +5,7 @@ import { allGateways, isLost, OWN, turnTo, watched } from "./failover.js";
 import { failure } from "./failures.js";
 import { resumed } from "./resuming.js";
 import { following } from "./signals.js";
-import { useEffect, useRef, useState } from "./vendor/htm-preact.js";
+import { useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 
 const KEY = "dcnr-key";
 const GATEWAYS = "dcnr-gateways";
@@ -65,6 +65,18 @@ export const outages = new EventTarget();
 function reported(error) {
   if (isOutage(error) && error.name !== "AbortError") outages.dispatchEvent(new Event("outage"));
   throw error;
+}
+
+// Returns whether a request has met an outage since an action became `busy`. A dialog covers the banner that says so.
+export function useRetrying(busy) {
+  const [hasFailed, setFailed] = useState(false);
+  useLayoutEffect(() => {
+    if (!busy) return setFailed(false);
+    const onOutage = () => setFailed(true);
+    outages.addEventListener("outage", onOutage);
+    return () => outages.removeEventListener("outage", onOutage);
+  }, [busy]);
+  return busy && hasFailed;
 }
 
 // It gets an event for each reply which says that a write is on one machine only.

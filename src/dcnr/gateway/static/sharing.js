@@ -4,6 +4,7 @@ import { useWrite } from "./actions.js";
 import { Attaching, withAttached } from "./attaching.js";
 import { useDraft } from "./drafts.js";
 import { Failure, failure } from "./failures.js";
+import { useRetrying } from "./live.js";
 import { CITATION, Passages, QuotedList, withoutQuotedList } from "./sources.js";
 import { useSubmit } from "./submitting.js";
 import { rich, t } from "./texts.js";
@@ -80,6 +81,7 @@ export function Sharing({ me, examples, ready = true, edited = false, isCorrecti
   const [submit, { busy, error }] = useWrite(async (write) =>
     onClose(await submitTexts(write, "api/v1/submissions", { examples, edited: replaces })),
   );
+  const isRetrying = useRetrying(busy);
   useLayoutEffect(() => {
     dialog.current.showModal();
     (dialog.current.querySelector("textarea") ?? dialog.current.querySelector("h2")).focus();
@@ -104,6 +106,7 @@ export function Sharing({ me, examples, ready = true, edited = false, isCorrecti
       </div>
       <${Audience} me=${me} example=${examples[0]} />
       <${Failure} error=${error} />
+      ${isRetrying && html`<p class="error" aria-live="polite">${t("share.retrying")}</p>`}
       <div class="row end">
         <button class="quiet" onClick=${cancel}>${t("common.cancel")}</button>
         <button disabled=${busy || !ready} onClick=${submit}>${t(busy ? "share.submitting" : "share.submit")}</button>

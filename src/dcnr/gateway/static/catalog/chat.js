@@ -7,8 +7,8 @@ export default {
     de: "Neben deiner Nachricht war kein Platz mehr für Textstellen aus den Dokumenten.",
   },
   "answer.indexing": {
-    en: "The search may have missed something: documents are still being indexed.",
-    de: "Die Suche hat vielleicht etwas übersehen: Dokumente werden noch eingelesen.",
+    en: "The search may have missed something: documents were still being indexed when this answer was written.",
+    de: "Die Suche hat vielleicht etwas übersehen: Als diese Antwort entstand, wurden noch Dokumente eingelesen.",
   },
   "answer.cut": { en: "The answer has reached its length limit.", de: "Die Antwort hat ihre maximale Länge erreicht." },
   "answer.stopped": { en: "Stopped.", de: "Angehalten." },
@@ -187,8 +187,8 @@ export default {
   "sources.undated": { en: "undated", de: "ohne Datum" },
   "sources.title": { en: "Sources", de: "Quellen" },
   "sources.removed": {
-    en: "This passage was removed from the documents.",
-    de: "Diese Textstelle wurde aus den Dokumenten entfernt.",
+    en: "This passage is no longer in the current documents.",
+    de: "Diese Textstelle steht nicht mehr in den aktuellen Dokumenten.",
   },
   "sources.omitted": {
     en: "This example also has a sentence that addresses the assistant, which is not shown.",
@@ -292,6 +292,10 @@ export default {
   "share.preview": {
     en: "Nothing is stored until you submit. Exactly this is shared:",
     de: "Gespeichert wird erst, wenn du einreichst. Genau das wird geteilt:",
+  },
+  "share.retrying": {
+    en: "The server cannot be reached at the moment. The page keeps trying.",
+    de: "Der Server ist gerade nicht erreichbar. Die Seite versucht es weiter.",
   },
   "share.submitting": { en: "Submitting…", de: "Wird eingereicht…" },
   "share.submit": { en: "Submit", de: "Einreichen" },

@@ -37,6 +37,7 @@ export default {
   },
   "health.machines": { en: "Machines", de: "Rechner" },
   "health.server": { en: "Server", de: "Server" },
+  "health.copy_machine": { en: "Machine with the second copy", de: "Rechner mit der zweiten Kopie" },
   "health.off": { en: "Off, or without a connection", de: "Aus oder ohne Verbindung" },
   "health.paused": { en: "Paused by its owner, or by a limit", de: "Pausiert, von Hand oder durch ein Limit" },
   "health.disk": { en: "Disk: {free} of {size} free", de: "Speicherplatz: {free} von {size} frei" },

@@ -90,6 +90,10 @@ export default {
   },
   "library.save": { en: "Save", de: "Speichern" },
   "library.remove_title": { en: "Remove {name}?", de: "{name} entfernen?" },
+  "library.remove_file": {
+    en: "If its file is still in a folder from which the documents are added, have it deleted there too.",
+    de: "Liegt die Datei noch in einem Ordner, aus dem die Dokumente hinzugefügt werden, lass sie auch dort löschen.",
+  },
   "library.remove_help": {
     en: "This is deleted for good, and does not go into the history:",
     de: "Das wird endgültig gelöscht und kommt nicht in den Verlauf:",

@@ -118,6 +118,7 @@ export function Removal({ document, onRemoved, onChanged, onClose }) {
       onConfirm=${remove}
       onClose=${onClose}
     >
+      <p class="muted note">${t("library.remove_file")}</p>
       <p>${t("library.remove_help")}</p><${Failure} error=${error} />
     <//>`;
 }

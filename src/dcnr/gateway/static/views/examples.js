@@ -74,6 +74,7 @@ function Writing({ me, editing, onDone }) {
   const [upload, { busy, error }] = useAction(async ({ target }) => {
     const [file] = target.files;
     target.value = "";
+    setSaid("");
     setOffer(await preview(me, file));
   });
   const [close, closing] = useWrite(async (write, reply) => {

@@ -54,7 +54,7 @@ const OTHER_REMEDIES = {
   uncopied: "health.need_copy",
   copy_old: "health.need_copy",
 };
-const ROLES = { server: "health.server", standby: "health.copy" };
+const ROLES = { server: "health.server", standby: "health.copy_machine" };
 
 // A machine's name with that of its owner, who is the one to ask.
 const titled = (name, owners) => (Object.hasOwn(owners, name) ? `${name} (${owners[name]})` : name);
