@@ -38,6 +38,8 @@ class Club(Orchestrator):
         return await (self.store if about_documents else super()).expect(message, kind)
 
     async def document(self, message):
+        if isinstance(message, m.ListSubmissions):
+            return {"submissions": {}}
         if not isinstance(message, m.SubmitExamples):
             return await super().document(message)
         if message.ids_only:
