@@ -53,7 +53,7 @@ async def test_the_courses_of_the_planted_bugs_pass_without_them(course):
             "TextLost",
             id="draft",
         ),
-        pytest.param("submitting.js", "unconfirmed.add(id)", "void id", EXAMPLES, "CanceledStays", id="cancel"),
+        pytest.param("submitting.js", "planned.unknown.length", "false", EXAMPLES, "CanceledStays", id="cancel"),
     ],
 )
 async def test_a_planted_bug_is_found(file, text, bug, course, invariant, tmp_path, monkeypatch):
