@@ -139,7 +139,7 @@ def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club, m
 
     for number in range(20):
         pair = club.call("api/v1/vote/pair", question=f"Is {number}0 there?")
-        assert {"receipt", "prompt", "a", "b"} <= pair.keys() <= {"receipt", "prompt", "a", "b", "sources"}
+        assert {"receipt", "prompt", "a", "b"} <= pair.keys() <= {"receipt", "vote", "prompt", "a", "b", "sources"}
         # The candidate stops early, while the untrained model goes on to the limit.
         pick = min("ab", key=lambda side: len(pair[side]["text"]))
         tally = club.call("api/v1/vote/ballot", receipt=pair["receipt"], pick=pick)["tally"]
