@@ -17,7 +17,7 @@ pytestmark = pytest.mark.portable
 
 
 def test_the_limit_of_the_csv_module_stays_while_a_long_cell_is_read() -> None:
-    """It is looked at in the middle of a row, as another thread could, and in a new process, to see imports, too."""
+    """The setting is read in the middle of a row, as another thread could, and in a new process, to see imports, too."""
     program = """
 import csv
 before = csv.field_size_limit()

@@ -90,9 +90,9 @@ def _shared_part(host: str, rest: str) -> str:
     """Returns what follows the host without the values of personal parameters. It ends before a personal segment."""
     public = _PUBLIC_ID.match(host + rest)
     kept = rest[: max(0, public.end() - len(host))] if public else ""
-    separator: str
     is_personal = bool(_PERSONAL_ACTION.search(host))
-    for separator, name, value in _PART.findall(rest[len(kept) :]):
+    parts: list[tuple[str, str, str]] = _PART.findall(rest[len(kept) :])
+    for separator, name, value in parts:
         if _is_secret(unquote(name), is_personal and not value):
             return kept + separator + _CUT
         is_personal = is_personal or bool(_PERSONAL_ACTION.search(name))

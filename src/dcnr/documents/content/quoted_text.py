@@ -20,7 +20,7 @@ HEADER_LINES = 7
 _LINE_CHARACTERS = 250
 """Length limit of a line of an attribution."""
 _SPANS_MOST = 4
-"""Of the attributions of nested quotations, the innermost sentences count."""
+"""Most sentences that attribute a nested quotation; the innermost ones are kept."""
 _WORDS = load("mail")
 _WROTE = re.compile(rf"{any_of(_WORDS['wrote'])}|\d.*<\S+@\S+> ?:")
 _FIELDS = {name: any_of(labels) for name, labels in _WORDS["fields"].items()}

@@ -160,7 +160,10 @@ class Rebinding:
             correction = state.by_id[key.id]
             if (example := await self._example(correction)) is None:
                 continue
-            changes = {id: Change(example, *earlier.get(id, (None, "")), self._beside(id)) for id in ids}
+            changes: dict[str, Change] = {}
+            for id in ids:
+                passage, lineage = earlier.get(id, (None, ""))
+                changes[id] = Change(example, passage, lineage, self._beside(id))
             for id in (old for old, new in correction.changes if not new and old in changes):
                 changes[id].lineage, changes[id].after = "", max(correction.revised_at, self._checked_at)
             searches[key] = example, changes

@@ -135,7 +135,7 @@ def _end(lines: list[Line], start: int) -> int:
             is_header = all(one.bold and not re.search(r"\d", one.text) for one in line)
             neighbors = lines[index - 1], *lines[index + 1 : index + 2]
             names_group = all(_is_indented(neighbor, line) for neighbor in neighbors)
-            if is_header and not names_group and index > start + 1 and not any(one.bold for one in lines[end - 1]):
+            if is_header and not names_group and index > start + 1 and not any(cell.bold for cell in lines[end - 1]):
                 break
             end, widest = index + 1, max(line, widest, key=len)
         elif is_first_column and (
