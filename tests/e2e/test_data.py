@@ -295,7 +295,7 @@ def test_columns_that_could_be_either_need_a_choice(run: Any, client: Client, tm
     ("name", "content", "said"),
     [
         ("empty.txt", b"", "empty"),
-        ("binary.txt", b"\x89PNG\xff" * 9, "18 invalid sequences, the first at byte 0"),
+        ("binary.txt", b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR\xff" * 9, "18 invalid sequences, the first at byte 0"),
         ("ragged.csv", b"a,b\n1,2\n3\n", "line 3: found 1 fields, expected 2"),
         ("words.csv", b"a,b\n1,1\n2,2\n3,two\n", "line 4, column 'b': found 'two', expected a number"),
         ("none.csv", b"a,b\n", "no rows"),

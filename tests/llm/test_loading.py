@@ -23,6 +23,7 @@ WITHOUT_A_NETWORK = {
         "llm",
         "oracle",
         "data",
+        "decoding",
         "huggingface",
         "completions",
         "qlora",
