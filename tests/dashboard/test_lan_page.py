@@ -122,7 +122,8 @@ async def test_a_member_moves_to_https_with_all_that_she_has_and_fails_over(tmp_
         await page.wait_for_url(f"{first.url}/")
         await answers(page, 1)
         await shows(page, "Prepare the standby.")
-        assert (await page.evaluate(SIZES))["dcnr-chat/somebody/large"] == LARGE
+        # The other tab's writes reach this one's process later, the large one last.
+        await page.wait_for_function("size => localStorage['dcnr-chat/somebody/large']?.length === size", arg=LARGE)
         await pictured(page, "spare")
 
         tab = await pass_warning(page, page.get_by_role("link", name="spare.lan"))

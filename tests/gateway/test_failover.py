@@ -129,10 +129,11 @@ async def test_a_gateway_without_an_orchestrator_is_passed_over(proxy, language,
         one_name(proxy, language, tmp_path, founder) as (session, model, _),
     ):
         model.go_on.set()
-        answered = await answer(session)
-        while language == "caddyfile" and answered == 503:  # Until its first health check has ended.
-            answered = await answer(session)
-        assert answered == "first"
+        is_checked = language != "caddyfile"
+        while not is_checked:  # Caddy asks the founder until its first health check has ended.
+            async with session.get("/v1/models", headers=ADA) as response:
+                is_checked = response.status != 503
+        assert await answer(session) == "first"
 
 
 @PROXIES
