@@ -227,5 +227,6 @@ def test_a_person_follows_only_what_she_has_submitted_or_reviewed():
     club = Club()
     club.review("Cem", id := submitted(club, example()))
     assert [list(followed(club, key, id, "unknown")) for key in ("Ben", "Cem", "Dan")] == [[id], [id], []]
+    assert [followed(club, key, id)[id]["approve"] for key in ("Ben", "Cem")] == [None, True]
     club.withdraw("Ben", id)
     assert [followed(club, "Ben", id)[id][field] for field in ("status", "title")] == ["withdrawn", ""]

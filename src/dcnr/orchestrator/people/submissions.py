@@ -342,7 +342,7 @@ class StoredSubmissions:
 
     async def followed(self, person: str, ids: Sequence[str]) -> dict[str, Any]:
         """Returns the present status of submissions that a person has submitted or reviewed, by the given ids. Others are left out.
-        Each has a ``title``, except for the reviewers of a private one."""
+        Each has a ``title``, except for the reviewers of a private one, and ``approve``, the person's verdict if there is one."""
         own, state = await self._by_author(person), self.log.state
         found = {}
         for given in ids[:FOLLOWED_MOST]:
@@ -351,7 +351,8 @@ class StoredSubmissions:
             if submission is None or not (submission.author == person or person in submission.reviews):
                 continue
             title = "" if id in state.private and submission.author != person else await self.title(submission)
-            found[given] = {"number": submission.number, "title": title} | self._status(submission)
+            described = {"number": submission.number, "title": title, "approve": submission.reviews.get(person)}
+            found[given] = described | self._status(submission)
         return {"submissions": found}
 
     async def title(self, submission: Submission) -> str:

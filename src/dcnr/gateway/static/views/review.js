@@ -89,7 +89,7 @@ function Recent({ recent, busy, onUndo }) {
       <div class="said">
         <p dir="auto">${submission.title || t("submission.numbered", submission)}</p>
         <span class="muted note">
-          ${verdictOf(approve, isDocument)}${reason && `: ${reason}`}${" "}
+          ${verdictOf(submission.approve, isDocument)}${submission.approve === approve && reason && `: ${reason}`}${" "}
           <time>${moment(unixS)}</time> · ${t("review.now", { status: statusOf(submission)[1] })}
         </span>
       </div>
