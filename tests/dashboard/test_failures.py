@@ -104,11 +104,8 @@ async def errors_on_the_way(page):
     assert await reason_for(body="data: {\n\n") == "unknown"
 
 
-@pytest.mark.parametrize(
-    "language", [pytest.param(language, marks=pytest.mark.trial(long=language == "en")) for language in LANGUAGES]
-)
+@pytest.mark.parametrize("language", LANGUAGES)
 async def test_every_failure_is_explained_and_its_message_is_one_tap_away(language):
-    """``test_catalog.py`` checks that each failure has its text in all languages."""
     model = Failing(context=4096, piece_tokens=20)
     async with (
         served(model, KEYED, Watched(), Orchestrator(), person_requests_per_minute=10_000) as url,

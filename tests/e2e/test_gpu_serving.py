@@ -115,7 +115,6 @@ async def explained(local, subject):
     return " ".join(done.output.split())
 
 
-@pytest.mark.timeout(600)  # It compiles its shaders while CI lints, and runs its two other longest tests.
 async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkeypatch):
     use_lavapipe(monkeypatch)
     monkeypatch.setattr(
