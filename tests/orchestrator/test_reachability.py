@@ -13,14 +13,16 @@ from dcnr.membership.reachability import relayed_address
 from dcnr.protocol import messages as m
 from dcnr.training.recipe import Recipe
 from tests.orchestrator.test_orchestrator import asked
+from tests.orchestrator.test_peer_snapshots import OFTEN, bases, marked, told
 from tests.scenarios.stage import Stage
 
 pytestmark = pytest.mark.trial
 
 
 class Watched(Stage):
-    def __init__(self, pnodes: int) -> None:
-        super().__init__(pnodes=pnodes, recipe=Recipe(steps=400, batch_size=1, microbatches=1, checkpoint_every=0))
+    def __init__(self, pnodes: int, **options) -> None:
+        recipe = Recipe(steps=400, batch_size=1, microbatches=1, checkpoint_every=0)
+        super().__init__(pnodes=pnodes, recipe=recipe, **options)
 
     @property
     def told(self) -> list[tuple[str, m.NewAddresses]]:
@@ -69,6 +71,18 @@ def test_a_pnode_is_only_green_while_it_has_a_route_and_the_relay_knows_better_t
     assert shown() == ("yellow", "unreachable", (at_home,))
     stage.register(pnode, *relayed[-1])
     assert shown() == ("yellow", "unreachable", (at_home,))
+
+
+def test_a_host_that_is_between_two_routes_is_not_blamed_for_the_states_that_it_keeps() -> None:
+    stage = Watched(2, limits=OFTEN)
+    marked(stage, 3)
+    lost, survivor = stage.pnodes
+    stage.kill(lost)
+    stage.register(survivor)
+    stage.run_until("orchestrator tells: step_done step=100")
+    assert not told(stage, "ticket_refused")
+    (base,) = bases(stage)
+    assert base >= 3
 
 
 def test_a_drain_that_a_broken_link_has_lost_is_repeated() -> None:
