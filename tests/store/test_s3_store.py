@@ -218,9 +218,8 @@ class TestRefusedAtTheStart:
     """By name and reason."""
 
     def refusal(self, url: str, environment: dict[str, str]) -> str:
-        limits = replace(LIMITS, store_open_s=0.5)
         with pytest.raises(StoreError) as caught:
-            asyncio.run(open_store(url, environment, limits))
+            asyncio.run(open_store(url, environment, LIMITS))
         assert url in str(caught.value) or "endpoint" in str(caught.value)
         return str(caught.value)
 
