@@ -222,6 +222,7 @@ async def test_lavapipe_loses_the_race(model, tmp_path, monkeypatch):
 
 async def test_a_gpu_serves_once_it_is_trusted(model, tmp_path, monkeypatch):
     use_llama_cpp(monkeypatch)
+    monkeypatch.setattr(LocalNetwork, "main", "tests.e2e.frequent_leases")
     with LocalNetwork(tmp_path / "network", 1, 1, gpu=True, device="emulated", untrusted={0: ""}) as local:
         async with dcnr.AsyncClient(local.address) as net, net.answers("base", audience="public") as answers:
             await net.add_release(model, name="base")

@@ -80,7 +80,8 @@ class Club:
 
 @pytest.fixture
 def club(tmp_path, monkeypatch):
-    monkeypatch.setenv("TZ", "UTC")  # The gateway's day is then that of a submission.
+    if time.localtime().tm_gmtoff:  # The variable needs further fork servers.
+        monkeypatch.setenv("TZ", "UTC")  # The gateway's day is then that of a submission.
     monkeypatch.setattr(LocalNetwork, "main", "tests.e2e.greedy_ballots")
     with (
         LocalNetwork(tmp_path / "network", 1, community=True, gateway=("--listen", "127.0.0.1:0")) as local,
