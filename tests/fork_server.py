@@ -15,6 +15,7 @@ from asyncio.base_subprocess import BaseSubprocessTransport
 from asyncio.subprocess import PIPE, Process, SubprocessStreamProtocol
 
 from dcnr.platform import children
+from dcnr.runtime import forks
 from dcnr.runtime.forks import FORK_SERVERS, ORCHESTRATOR, PNODE, SERVER
 from tests.sources import KERNEL_CACHE
 
@@ -23,18 +24,33 @@ PLAIN = "PLAIN_PROCESSES"
 MICROBATCH_DELAY = "PYTEST_MICROBATCH_DELAY"
 """Environment variable of a slow PNode: the seconds that it idles before each data-parallel microbatch. Only the workers that this server
 forks obey it. With its prefix, it needs no further server."""
+READ_LATER = (
+    "GALLIVM_",
+    "GGML_",
+    "GPU_FAULT_FILE",
+    "LITELLM_",
+    "LLM_USER_PATH",
+    "LP_",
+    "MESA_",
+    "OLLAMA_",
+    "OPENAI_",
+    "VK_",
+)
+"""Further prefixes of variables that tests set and no preloaded module reads. Each value would otherwise need servers of its own."""
 READ_BUFFER_BYTES = 1 << 16
 SERVICES = (
     "dcnr.client.blocking",
     "dcnr.client.dashboard.watch",
     "dcnr.data.documents.reader",
     "dcnr.gateway.application",
+    "dcnr.gateway.connections",
     "dcnr.roles.client",
     "dcnr.roles.gateway",
     "dcnr.roles.metrics.endpoint",
     "dcnr.roles.standby",
     "dcnr.roles.text_models",
     "dcnr.roles.web",
+    "encodings.idna",
 )
 COMMANDS = (
     "async_upnp_client.exceptions",
@@ -64,6 +80,7 @@ def install():
         return start_program(module, arguments, environment, **options)
 
     children.start = start
+    forks._READ_LATER += READ_LATER
 
 
 def fork(module, arguments, environment):
@@ -136,6 +153,7 @@ def main():
     def load_services():
         load_orchestrator()
         server._load(*SERVICES)
+        importlib.import_module("dcnr.model.io.node_packages").install()  # It reads the metadata of all packages.
         importlib.import_module("tests.markers.tap").install()
 
     def load_everything(portable):
