@@ -16,6 +16,7 @@ from dcnr.people.examples import question_sha256
 from dcnr.platform.children import command as python_command
 from tests import small_qwen3
 from tests.cli.test_usage import dcnr as command
+from tests.without_torch import without_torch
 
 WEEK = Path(__file__).parents[2] / "examples" / "week"
 STYLE = json.loads((WEEK / "club.json").read_bytes())["style"]
@@ -100,7 +101,9 @@ def test_a_killed_run_continues_and_asks_about_the_changed_documents(tmp_path):
     arguments = "bench", "learning", week, "--model", model, "--home", home, "--steps", steps
     # Without the encoder, documents are searched by keywords.
     environment = os.environ | {"HF_HUB_OFFLINE": "1", "HF_HUB_CACHE": str(tmp_path / "hub")}
-    options = {"args": python_command("dcnr.cli.main", *arguments), "env": environment, "text": True}
+    # The week needs no torch, which each start of the PNode would load twice.
+    with without_torch(tmp_path / "installation"):
+        options = {"args": python_command("dcnr.cli.main", *arguments), "env": environment, "text": True}
 
     with subprocess.Popen(**options, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as killed:
         assert any(line.startswith("step 8,") for line in killed.stderr)

@@ -1,4 +1,4 @@
-"""The threads with which a PNode serves."""
+"""The threads with which a PNode serves, and its priority in a local network."""
 
 import pytest
 from typer.testing import CliRunner
@@ -10,8 +10,8 @@ from dcnr.model.templates import gpt
 from dcnr.roles.serving import KERNELS, serving_backend
 
 
-@pytest.mark.parametrize(("typed", "expected"), [((), (1, 0)), (("--threads=1",), (1, 1)), (("--threads=3",), (3, 3))])
-def test_only_explicit_threads_of_a_local_network_limit_inference(tmp_path, monkeypatch, typed, expected):
+def pnode_of_up(tmp_path, monkeypatch, typed):
+    """Returns the options with which `dcnr up` would run a PNode."""
     arguments, started = ["pnode"], {}
 
     def network(*_, threads, pnode_arguments, **__):
@@ -24,7 +24,19 @@ def test_only_explicit_threads_of_a_local_network_limit_inference(tmp_path, monk
     monkeypatch.setattr("dcnr.roles.pnode.run_pnode", started.update)
     CliRunner().invoke(app, ["up", *typed])
     CliRunner().invoke(app, arguments)
+    return started
+
+
+@pytest.mark.parametrize(("typed", "expected"), [((), (1, 0)), (("--threads=1",), (1, 1)), (("--threads=3",), (3, 3))])
+def test_only_explicit_threads_of_a_local_network_limit_inference(tmp_path, monkeypatch, typed, expected):
+    started = pnode_of_up(tmp_path, monkeypatch, typed)
     assert (started["threads"], started["serving_threads"]) == expected
+
+
+@pytest.mark.parametrize(("typed", "expected"), [((), True), (("--no-low-priority",), False)])
+def test_a_local_network_has_low_priority_unless_that_is_turned_off(tmp_path, monkeypatch, typed, expected):
+    monkeypatch.delenv("DCNR_UP_LOW_PRIORITY", raising=False)
+    assert pnode_of_up(tmp_path, monkeypatch, typed)["low_priority"] is expected
 
 
 @pytest.mark.parametrize(("kernels", "expected"), [("", [6, 12]), ("torch", [4, 8])])

@@ -71,7 +71,7 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
 
 @headings(
     {
-        "PNodes": "pnodes threads memory gpu device gpu_memory cache_limit name portable",
+        "PNodes": "pnodes threads memory gpu device gpu_memory cache_limit name portable low_priority",
         "OpenAI-compatible API and dashboard": "http domain accept_terms acme_directory public_url tls_cert tls_key api_key_file allow_origin",
         "Connections and community": "listen pnode_ports upnp charter orchestrators",
         "Storage and data": "home store mirror data_from",
@@ -87,6 +87,12 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
     },
     name={
         "help": "Name of this machine. Its PNodes are called NAME-0, NAME-1 and so on. Default: as for `dcnr pnode`."
+    },
+    low_priority={
+        "negatable": True,
+        "default": True,
+        "show_default": False,
+        "help": "Let the PNodes yield the processor to other programs. Default: on.",
     },
 )
 def up(
@@ -220,7 +226,7 @@ def up(
         mirror=mirror,
         charter=charter,
         listen=listen,
-        pnode_arguments=["--low-priority", *typed],
+        pnode_arguments=typed,
         pnode_listen=None if ports is None else f"{'127.0.0.1' if loopback else '0.0.0.0'}:{ports[0]}-{ports[-1]}",
         cuttable=cuttable,
         upnp=upnp,

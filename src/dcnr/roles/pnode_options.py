@@ -155,9 +155,7 @@ class PNodeOptions:
     name: str = flag(
         "", "Name shown to others. Default: the host name; in a community, two words derived from its id.", default=""
     )
-    low_priority: bool = flag(
-        False, "Only use the time in which the machine has nothing else to compute.", of="pnode join"
-    )
+    low_priority: bool = flag(False, "Only use the time in which the machine has nothing else to compute.")
     lead: str = flag(
         "",
         "Lead a group of machines that together hold a model too large for one: they join at this HOST:PORT of the local network.",

@@ -104,7 +104,7 @@ def running_community(home: Path, name: str) -> Iterator[Community]:
         key = output_of(home, "identity", "show", "--home", home / "orchestrator")
         output_of(home, "charter", "new", "--name", name, "--orchestrator", key, "--approvals", 0, "--output", charter)
     options = "--charter", charter, "--pnodes", 1, "--pnode-ports", _PNODE_PORTS, "--threads", physical_cores()
-    with running_up(home, None, *options) as version, connect(version.network) as client:
+    with running_up(home, None, *options, "--no-low-priority") as version, connect(version.network) as client:
         yield Community(home, version, client)
 
 
