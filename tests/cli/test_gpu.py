@@ -13,7 +13,10 @@ from dcnr.cli.founding import gpu_choice, questions
 from dcnr.cli.founding.questions import Interview
 from dcnr.cli.main import app
 from dcnr.gpu_serving.installation import FOLDER_VARIABLE
+from dcnr.planning.candidates import read_pnodes
 from dcnr.planning.explanations import _devices
+from dcnr.planning.recommended import RECOMMENDED, in_q4_k_m
+from dcnr.planning.suggestions import serving_forecast
 from dcnr.protocol import messages as m
 
 
@@ -81,12 +84,15 @@ def test_explain_says_why_a_gpu_does_not_serve_a_model(failure, servings, senten
 
 @pytest.mark.trial
 def test_suggest_counts_a_gpu_for_the_models_that_fit_it(tmp_path):
-    def speeds(gpu):
+    def pnodes(gpu):
         (tmp_path / "pnodes.yaml").write_text(f"- {{name: a, memory: 30GiB, gflops: 100, threads: 4{gpu}}}")
-        done = CliRunner().invoke(app, ["model", "suggest", "--pnodes", str(tmp_path / "pnodes.yaml"), "--json"])
-        return [model["serving"] for model in json.loads(done.stdout)["models"] if model["serving"]["placement"]]
+        return tmp_path / "pnodes.yaml"
 
-    pairs = list(zip(speeds(""), speeds(", gpu_gflops: 20000, gpu_memory: 4GiB"), strict=True))
+    without_gpu = read_pnodes(pnodes(""))
+    plain_speeds = [serving_forecast(in_q4_k_m(config), without_gpu) for config in RECOMMENDED.values()]
+    file = pnodes(", gpu_gflops: 20000, gpu_memory: 4GiB")
+    done = CliRunner().invoke(app, ["model", "suggest", "--pnodes", str(file), "--json"])
+    pairs = list(zip(plain_speeds, (model["serving"] for model in json.loads(done.stdout)["models"]), strict=True))
     assert {with_gpu["gpu"] for _, with_gpu in pairs} == {True, False}
     for plain, with_gpu in pairs:
         assert (with_gpu["tokens_per_s"] > 2 * plain["tokens_per_s"]) == with_gpu["gpu"]
