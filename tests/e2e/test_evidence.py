@@ -15,7 +15,6 @@ from dcnr.cli.main import app
 from dcnr.membership.names import Names
 from dcnr.session.events import CheckpointCommitted
 from dcnr.verification.session import collect, recompute
-from tests.e2e.following import WORK_FOR_ALL
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_contributors import train
 from tests.e2e.test_misbehaving import found_community, processes
@@ -71,7 +70,9 @@ def test_the_evidence_against_a_liar_is_stored_and_proves_that_it_lied(
 
 @pytest.mark.trial
 @pytest.mark.timeout(300)
-def test_a_wrong_sum_of_gradients_never_counts_and_is_proven(processes: Processes) -> None:
+def test_a_wrong_sum_of_gradients_never_counts_and_is_proven(
+    processes: Processes, work_for_all: dict[str, int]
+) -> None:
     address, invite = found_community(processes, "--test")
     joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", invite)
     trusted, stranger = (processes.start(name, *joined) for name in ("trusted", "stranger"))
@@ -85,7 +86,7 @@ def test_a_wrong_sum_of_gradients_never_counts_and_is_proven(processes: Processe
             found = (json.loads(event.data) for event in client.events() if event.kind == "audited")
             return [audit for audit in found if audit["peer"] == peer]
 
-        run = train(client, 100_000, **WORK_FOR_ALL)
+        run = train(client, 100_000, **work_for_all)
         until(lambda: audited(stranger.peer))
         passed = audited(stranger.peer)[0]
         assert (passed["result"], passed["auditors"]) == ("passed", [trusted.peer])

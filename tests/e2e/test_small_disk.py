@@ -12,7 +12,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.system.home_cleanup import DISK_WARNING
-from tests.e2e.following import ENDLESS, WORK_FOR_ALL, Following
+from tests.e2e.following import ENDLESS, Following
 from tests.e2e.test_frozen import BASE, assert_bits_of_the_oracle, audits
 from tests.e2e.test_int8_base import start_orchestrator, start_pnode, train
 from tests.e2e.test_misbehaving import found_community, processes
@@ -32,7 +32,9 @@ def command(*words):
 
 @pytest.mark.trial
 @pytest.mark.timeout(200)
-def test_it_is_warned_of_less_and_then_serves_and_contributes_without_a_second_download(processes, tmp_path):
+def test_it_is_warned_of_less_and_then_serves_and_contributes_without_a_second_download(
+    processes, tmp_path, work_for_all
+):
     address, invite = found_community(processes)
     with dcnr.connect(address) as client:
         release = client.add_release(Half(MODEL, BASE.tokenizer, chat_template=BASE.chat_template)).release
@@ -68,7 +70,7 @@ def test_it_is_warned_of_less_and_then_serves_and_contributes_without_a_second_d
         options = {"steps": ENDLESS, "schedule": dcnr.Constant(), "eval_every": 0, "checkpoint_every": ENDLESS}
         lora = dcnr.LoRA(rank=8, base_precision="int8")
         run = client.train(
-            release.name, str(tmp_path / "chats.jsonl"), lora=lora, public=True, **options, **WORK_FOR_ALL
+            release.name, str(tmp_path / "chats.jsonl"), lora=lora, public=True, **options, **work_for_all
         )
 
         def refusals():
