@@ -19,7 +19,7 @@ from tests.e2e.pebble import Pebble
 from tests.e2e.small_server import SmallServer
 from tests.e2e.test_tutorials import TUTORIALS
 from tests.llama_cpp import program
-from tests.week import ballot_sides, short_training
+from tests.week import ballot_sides, short_training, slow_steps
 from tests.week.installation import HomeMachine, install
 from tests.week.phone import PHONE
 from tests.week.sizes import PROPOSED, PROPOSED_MEMORY_MIB
@@ -82,6 +82,14 @@ class Club:
     def ballot_side(self):
         """The file in which the server notes the candidate's side of the newest pair."""
         return self.server.folder / BALLOT_SIDE
+
+    def pause_steps(self, seconds):
+        """Lets the sessions that start from now on idle so long in each step. 0 ends the pauses of all sessions."""
+        file = self._programs.parent / slow_steps.FILE
+        if seconds:
+            file.write_text(str(seconds))
+        else:
+            file.unlink(missing_ok=True)
 
     def replace_server(self):
         """Rents an empty server with another address, and moves the DNS record to it."""

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.e2e.machines import Machine
 from tests.sources import ROOT
-from tests.week import ballot_sides, short_training
+from tests.week import ballot_sides, short_training, slow_steps
 from tests.without_torch import light_python
 
 
@@ -17,7 +17,7 @@ def install(folder):
     command.write_text(f'#!/bin/sh\nexec {shlex.quote(str(python))} -P -m dcnr.cli.main "$@"\n')
     command.chmod(0o755)
     [packages] = folder.glob("lib/*/site-packages")
-    for hook in (ballot_sides.observe, short_training.apply):
+    for hook in (ballot_sides.observe, short_training.apply, slow_steps.apply):
         source = Path(inspect.getfile(hook))
         (packages / source.name).write_text(source.read_text())
         (packages / f"{source.stem}.pth").write_text(f"import {source.stem}; {source.stem}.{hook.__name__}()\n")

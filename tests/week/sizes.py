@@ -28,6 +28,8 @@ class Size:
     """Time after a slow answer in which the member does not ask, so that training advances."""
     requested: dict
     """Options of the second session (``short_training.py``), which must last until the volunteer was audited and the server is lost."""
+    step_pause_s: float
+    """Idle time in each step of that session until the club is restored, with which it needs fewer steps."""
     patience_s: float
     """Longest wait for an answer or a pair of them."""
 
@@ -43,6 +45,7 @@ def real(name):
         question_every_s=60 if name == PROPOSED else 10,
         least_gap_s=20 if name == PROPOSED else 5,
         requested={"steps": 8},
+        step_pause_s=0,
         patience_s=1800,
     )
 
@@ -59,6 +62,7 @@ def tiny(folder):
         question=QUESTION,
         question_every_s=2,
         least_gap_s=1,
-        requested={"steps": 120, "lr": 1e-5},  # At a usual rate, the model would stop reciting.
+        requested={"steps": 36, "lr": 1e-5},  # At a usual rate, the model would stop reciting.
+        step_pause_s=4,
         patience_s=120,
     )

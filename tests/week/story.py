@@ -231,6 +231,7 @@ class Story:
     async def _press_button(self):
         """Ana starts the second training on her phone, and puts it away."""
         self._notes["requested"] = time.time()
+        self._club.pause_steps(self._size.step_pause_s)
         async with self._organizer() as tab:
             await tab.get_by_text(EXPECTED_TIME).first.wait_for()
             self._journal.say(await tab.get_by_role("main").inner_text())
@@ -250,6 +251,7 @@ class Story:
             self._await_in_training(lambda: all((copy / file).exists() for file in logged))
             self._events.close()
             await disaster.play()
+        self._club.pause_steps(0)
         self._events = Events(self._ana, self._journal)
 
     def _await_in_training(self, condition):

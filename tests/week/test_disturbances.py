@@ -35,6 +35,7 @@ FROZEN_S = LIMITS.serving_ttl_s + 10
 """Longer than every timeout, of which a replica's lease is the longest."""
 RETRY_S = 2
 SESSION = "endless"
+STEP_PAUSE_S = 1
 
 
 class BusyClub:
@@ -49,6 +50,7 @@ class BusyClub:
         bens_key = json.loads(club.server.run("dcnr people add Ben --json").output)["key"]
         club.ben.run(Person(club, bens_key, SETTLING_S).lend())
         self._key = printed["founder"].partition("#key=")[2]
+        club.pause_steps(STEP_PAUSE_S)
         options = "--steps 1000000 --lr 1e-5 --batch-size 16 --microbatches 16 --detach"
         club.ana.run(f"dcnr train current --data examples/club.csv --lora --name {SESSION} {options}")
 

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.timeout(600)
 
 world = test_tutorials.world
 PATIENCE_S = 120
+STEP_PAUSE_S = 1
 ONE_SERVER = "other server does not run"
 TRAIN = "dcnr train current --data examples/club.csv --lora --batch-size 2"
 
@@ -118,6 +119,7 @@ async def test_a_server_dies_during_training_and_a_vote(club, lost, left):
         connect_to_pnode(person(club, ben, left))
 
         community, begun = printed["own"].split("'")[1].partition("@")[0], time.time()
+        club.pause_steps(STEP_PAUSE_S)
         events = laptop.start(f"dcnr events --follow --json --network {community}@{left}:50050")
         train = laptop.start(
             f"{TRAIN} --name week2 --steps 100000 --lr 0.00001 --json --network {community}@{lost}:50050"
