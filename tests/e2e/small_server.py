@@ -1,5 +1,6 @@
 """A rented server: its commands are new programs of an account without privileges, and share 1 GiB of memory."""
 
+import mmap
 import os
 import shlex
 import threading
@@ -27,6 +28,27 @@ def limited_cgroup(name):
                 (folder / "memory.limit_in_bytes").write_text(str(MEMORY_BYTES))
                 return folder
     return None
+
+
+def anonymous_bytes(pid):
+    """Returns the resident memory of a process without that of files; 0 = it has ended."""
+    with suppress(FileNotFoundError, ProcessLookupError), open(f"/proc/{pid}/statm", "rb", buffering=0) as file:
+        _, resident, shared, *_ = file.read().split()
+        return (int(resident) - int(shared)) * mmap.PAGESIZE
+    return 0
+
+
+def sizes_by_name(pids):
+    """Returns the anonymous memory of each process, by its id and the beginning of its command line."""
+    sizes = {}
+    for pid in pids:
+        with suppress(psutil.Error):
+            process = psutil.Process(pid)
+            words, size = process.cmdline(), anonymous_bytes(pid)
+            # Until it has started its program, a child shares the memory of its parent.
+            if words != psutil.Process(process.ppid()).cmdline():
+                sizes[f"{pid} {' '.join(Path(word).name[-12:] for word in words[1:6] if word[:1] != '-')}"] = size
+    return sizes
 
 
 class SmallServer(Machine):
@@ -94,14 +116,6 @@ class SmallServer(Machine):
 
     def _sample(self):
         while not self._closed.wait(SAMPLE_S):
-            sizes = {}
-            for pid in self._pids():
-                with suppress(psutil.Error):
-                    process = psutil.Process(pid)
-                    words, memory = process.cmdline(), process.memory_info()
-                    # Until it has started its program, a child shares the memory of its parent.
-                    if words != psutil.Process(process.ppid()).cmdline():
-                        sizes[f"{pid} {' '.join(Path(word).name[-12:] for word in words[1:6] if word[:1] != '-')}"] = (
-                            memory.rss - memory.shared
-                        )
-            self.peak = max(self.peak, sizes, key=lambda one: sum(one.values()))
+            pids = self._pids()
+            if sum(map(anonymous_bytes, pids)) > sum(self.peak.values()):
+                self.peak = max(self.peak, sizes_by_name(pids), key=lambda sizes: sum(sizes.values()))
