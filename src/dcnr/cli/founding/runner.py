@@ -97,6 +97,7 @@ class StepRunner:
 
     def _invoke(self, name: str, *arguments: str) -> None:
         gc.collect()
+        gc.freeze()  # Between steps, little but modules is alive, which later collections need not examine again.
         allocator.return_freed_memory()  # The previous step may have parsed a large tokenizer.
         command = self._root.command.commands[name]
         with command.make_context(name, list(arguments), parent=self._root) as context:

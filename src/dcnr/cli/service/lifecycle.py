@@ -153,12 +153,10 @@ def _is_ready(service: Service, pid: int, waited_s: float) -> bool:
 
     home = Path(service.home)
     try:
-        first = psutil.Process(pid)
-        family = {process.pid: process for process in (first, *first.children(recursive=True))}
         if service.command == "up":
-            return any(note.pid in family for note in running_networks())
+            return any(_is_or_descends_from(note.pid, pid) for note in running_networks())
         # Start times cannot be compared: in a container, a sandboxed unit may see another boot id.
-        if (process := family.get(last_user(home))) is None:
+        if not _is_or_descends_from(user := last_user(home), pid):
             return False
         joined = (home / COMMUNITY).exists() if service.command == "standby" else is_member(home)
         if any(word == "--lan" or is_invite(word) for word in service.arguments) and not joined:
@@ -166,7 +164,19 @@ def _is_ready(service: Service, pid: int, waited_s: float) -> bool:
         if (domain := service.domain) is not None:
             # The sockets of a process with a capability are hidden from its own account.
             return bool(gateway_probe(domain.name)) and domain.certificate_file.exists()
-        listens = any(one.status == psutil.CONN_LISTEN for one in process.net_connections())
+        listens = any(one.status == psutil.CONN_LISTEN for one in psutil.Process(user).net_connections())
         return listens or (service.is_pnode and waited_s > _PNODE_SETTLED_S)
     except psutil.NoSuchProcess:
         return False
+
+
+def _is_or_descends_from(pid: int, ancestor: int) -> bool:
+    """Whether a running process is ``ancestor`` or its descendant. Listing the descendants would read all processes of the machine."""
+    import psutil
+
+    with suppress(psutil.Error):
+        process: psutil.Process | None = psutil.Process(pid)
+        while process is not None and process.pid != ancestor:
+            process = process.parent()
+        return process is not None
+    return False
