@@ -48,7 +48,7 @@ async def browser(host="127.0.0.1", launcher=str, profile=None, arguments=(), **
             page = chromium.pages[0]
         else:
             chromium = await playwright.chromium.launch(**settings)
-            page = await chromium.new_page(**options)
+            page = await (await chromium.new_context(**options)).new_page()
         await page.context.add_init_script(REMOVE_NEWER_FUNCTIONS)
         errors, hosts = [], set()
         page.set_default_timeout(PATIENCE_MS)

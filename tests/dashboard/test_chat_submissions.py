@@ -117,13 +117,13 @@ async def a_long_question_is_promised_nothing(page):
     assert await page.get_by_label("Make it the community's answer").count() == 0
 
 
-async def test_the_chat_says_what_has_become_of_a_correction(tmp_path):
+async def test_the_chat_says_what_has_become_of_a_correction():
     calls = Calls()
     for name in ("Eve", "Max"):
         calls.orchestrator.ask(confirm(name))
     async with (
         served(Model(context=4096, piece_tokens=50), KEYED, Watched(), calls) as url,
-        browser(viewport=PHONE, profile=tmp_path) as page,
+        browser(viewport=PHONE) as page,
     ):
         await page.goto(f"{url}/#key={MAX}")
         await a_discarded_correction_is_not_stored(page, calls.orchestrator)

@@ -70,11 +70,11 @@ async def sign_out(page):
     await page.get_by_role("dialog").get_by_role("button", name="Sign out").click()
 
 
-async def test_signing_out_offers_the_export_and_leaves_nothing_although_another_tab_is_being_answered(tmp_path):
+async def test_signing_out_offers_the_export_and_leaves_nothing_although_another_tab_is_being_answered():
     model = Model(piece_tokens=5)
     async with (
         served(model, KEYED, Watched(), Club()) as url,
-        browser(viewport=PHONE, profile=tmp_path) as page,
+        browser(viewport=PHONE) as page,
     ):
         await page.goto(f"{url}/#key={ANA}")
         await ask(page, "When do we row?")

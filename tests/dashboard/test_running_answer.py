@@ -177,7 +177,7 @@ async def two_tabs_share_it(page, model):
         assert (await texts(tab))[::2] == [*questions, "Meanwhile?", "Edited?"]
 
 
-async def test_an_answer_belongs_to_its_conversation(tmp_path):
+async def test_an_answer_belongs_to_its_conversation():
     model, club = Model(context=4096, piece_tokens=4), Club()
     club.store.add("rules", "We row on Sundays.")
     club.store.corrections = [
@@ -187,7 +187,7 @@ async def test_an_answer_belongs_to_its_conversation(tmp_path):
     old = RELEASED | {"messages": [*RELEASED["messages"], {"role": "user", "content": "And where?"}, failed]}
     async with (
         served(model, KEYED, Watched(), club, person_requests_per_minute=10_000) as url,
-        browser(viewport=PHONE, profile=tmp_path) as page,
+        browser(viewport=PHONE) as page,
     ):
         await page.add_init_script(SILENCEABLE_STREAMS)
         await page.add_init_script(
