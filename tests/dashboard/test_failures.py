@@ -2,10 +2,12 @@
 
 import asyncio
 import re
+import shutil
 
 import pytest
 
 from dcnr import errors
+from dcnr.gateway import static_files
 from dcnr.gateway.static_files import STATIC
 from dcnr.reason_codes import make_error
 from tests.dashboard.browser import browser, shows
@@ -48,6 +50,16 @@ class Failing(Model):
         if self.refuses:
             raise self.refuses
         return await super().conversation(messages, variables)
+
+
+@pytest.fixture
+def short_pauses(tmp_path, monkeypatch):
+    """The page repeats a broken request as often as usual, but sooner."""
+    monkeypatch.setattr(static_files, "STATIC", shutil.copytree(STATIC, tmp_path / "static"))
+    script, pauses = static_files.STATIC / "resuming.js", "[0, 1000, 2000, 4000]"
+    source = script.read_text("utf-8")
+    assert source.count(pauses) == 1
+    script.write_text(source.replace(pauses, "[0, 100, 100, 100]"), "utf-8")
 
 
 async def ask(page):
@@ -104,6 +116,7 @@ async def errors_on_the_way(page):
     assert await reason_for(body="data: {\n\n") == "unknown"
 
 
+@pytest.mark.usefixtures("short_pauses")
 @pytest.mark.parametrize("language", LANGUAGES)
 async def test_every_failure_is_explained_and_its_message_is_one_tap_away(language):
     model = Failing(context=4096, piece_tokens=20)
