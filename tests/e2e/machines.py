@@ -61,6 +61,7 @@ class Machine:
             "XDG_CONFIG_HOME": str(folder / "config"),
             "HF_HUB_CACHE": str(folder / "hub"),
             "DCNR_JOIN_THREADS": "1",  # A PNode with more cannot be forked.
+            "DCNR_UP_LOW_PRIORITY": "0",  # The other tests would starve its PNodes.
         }
         self._logs, self._shared, self._terminals = folder / "logs", shared, []
         self._logs.mkdir(parents=True, exist_ok=True)

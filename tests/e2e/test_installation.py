@@ -73,6 +73,7 @@ class Place:
             "XDG_STATE_HOME": str(folder / "state"),
             "DCNR_UP_LISTEN": "127.0.0.1:0",
             "DCNR_UP_PNODES": "1",
+            "DCNR_UP_LOW_PRIORITY": "0",
         }
 
     def run(self, commands: str, code: int = 0) -> str:
