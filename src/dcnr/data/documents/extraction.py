@@ -12,17 +12,30 @@ import json
 import sys
 from pathlib import PurePosixPath
 
-from dcnr.data.documents import csv_reader, mail, markup, ods, odt, pdf, slides, word, xlsx
+from dcnr.data.documents import mail, markup, ods, odt, pdf, slides, word
 from dcnr.data.documents.coverage import coverage_note
 from dcnr.data.documents.doubts import joined_note, lacks_text
 from dcnr.data.documents.link_secrets import without_secrets
-from dcnr.data.documents.passages import HEADING_CHARACTERS, Block, clean, cut
+from dcnr.data.documents.passages import HEADING_CHARACTERS, Block, Extracted, clean, cut
 from dcnr.data.documents.quotes import with_quotes
 from dcnr.data.documents.reader import FORMATS
 from dcnr.data.documents.visible_text import VISIBLE_TEXTS
 from dcnr.documents.content.passages import DocumentText, check_size
 from dcnr.errors import InvalidData
 from dcnr.platform import sandbox
+
+
+def _read_csv(data: bytes) -> Extracted:
+    from dcnr.data.documents.csv_reader import read_csv  # Each upload starts a process, and NumPy loads slowly.
+
+    return read_csv(data)
+
+
+def _read_xlsx(data: bytes) -> Extracted:
+    from dcnr.data.documents.xlsx import read_xlsx  # openpyxl loads slowly.
+
+    return read_xlsx(data)
+
 
 _READERS = {
     "text": markup.read_text,
@@ -33,8 +46,8 @@ _READERS = {
     "docx": word.read_docx,
     "odt": odt.read_odt,
     "pptx": slides.read_pptx,
-    "csv": csv_reader.read_csv,
-    "xlsx": xlsx.read_xlsx,
+    "csv": _read_csv,
+    "xlsx": _read_xlsx,
     "ods": ods.read_ods,
     "pdf": pdf.read_pdf,
 }

@@ -15,7 +15,6 @@ from email.message import Message
 from email.utils import parsedate_to_datetime
 
 from dcnr.data.documents.doubts import LEFT_OUT, joined_note
-from dcnr.data.documents.invitation import read_invitation
 from dcnr.data.documents.markup import read_html, read_text
 from dcnr.data.documents.passages import Block, Extracted, clean
 from dcnr.data.documents.quotes import with_quotes
@@ -85,6 +84,10 @@ def _body(message: Message) -> Extracted:
     """Reads the parts of a mail. An invitation comes last, and once, although programs send it twice."""
     calendars: list[str] = []
     body = _part(message, calendars)
+    if not calendars:
+        return _joined([body])
+    from dcnr.data.documents.invitation import read_invitation  # icalendar loads slowly.
+
     words = " ".join(block.text for block in body.blocks)
     return _joined([body, *(read_invitation(text, words) for text in dict.fromkeys(calendars))])
 
