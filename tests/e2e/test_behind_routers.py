@@ -175,7 +175,7 @@ def test_invites_and_links_follow_a_new_address_and_a_router_that_starts_late(
     network, moved = ("--network", f"127.0.0.1:{PORT}"), "192.168.7.77"
 
     def command(*arguments: str) -> Any:
-        return next(lines(start(inside, tmp_path, "dcnr.cli.main", *arguments)))
+        return next(lines(start(inside, tmp_path, "tests.e2e.frequent_looks", *arguments)))
 
     assert command("orchestrator", "--upnp", "--listen", f"0.0.0.0:{PORT}")["ready"]
     assert command("gateway", "--listen", "0.0.0.0:8000", "--home", str(tmp_path / "gateway"), *network)["ready"]
