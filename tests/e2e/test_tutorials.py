@@ -170,6 +170,7 @@ def test_the_readme_and_teach_a_chat_model(world):
         up.interrupt()
 
         laptop.hide_service_manager()
+        laptop.variables["DCNR_INIT_PNODE_CORES"] = "1"  # With more threads, a PNode loads torch twice.
         init = readme.start(laptop, "dcnr init")
         init.type("lan\nChess club\n" + "\n" * 5)
         assert f"https://{laptop.host.ipv4}:8000/#join=" in init.finish().output

@@ -75,6 +75,8 @@ def old_version(source: Path | None = None) -> Iterator[None]:
     """The processes that start within this block run the old peer's code, or the package in the folder ``source``."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONPATH", os.pathsep.join([str(source or source_folder()), str(STARTUP)]))
+        # With torch's CUDA build, each PNode would load it again in a process that looks for a GPU.
+        patch.setenv("DCNR_PNODE_DEVICE", "cpu")
         yield
 
 

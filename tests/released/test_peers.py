@@ -59,7 +59,7 @@ def test_an_old_client_trains_on_an_old_pnode_which_answers_it_and_members(proce
 
 @pytest.mark.trial
 async def test_an_old_pnode_validates_the_response_of_an_old_untrusted_one(tmp_path):
-    with LocalNetwork(tmp_path, 0, 1, untrusted={1: ""}) as local:
+    with LocalNetwork(tmp_path, 0, 1, untrusted={1: ""}, device="cpu") as local:
         with old_version():
             trusted, untrusted = local.start_pnode().peer, local.start_pnode().peer
         async with dcnr.AsyncClient(local.address) as net, net.answers("words", audience="public") as answers:
