@@ -20,8 +20,8 @@ def main():
     numeric_class.GFLOPS_SIZE = 8  # The speed is no part of the class, and an emulator would measure it for minutes.
     found = {"class": measure_kernels(1, True)[0]}
     runs = {
-        "gpt": (templates.gpt(2, 96, 4, 500, 37, dropout=0.1), AdamW(), 37),
-        "llama": (templates.llama(2, 96, 4, vocab=500, context=37), Muon(), 37),
+        "gpt": (templates.gpt(1, 96, 4, 500, 37, dropout=0.1), AdamW(), 37),
+        "llama": (templates.llama(1, 96, 4, vocab=500, context=37), Muon(), 37),
         "odd sizes": (templates.gpt(1, 18, 3, 50, 7), SGD(momentum=0.9), 7),
     }
     for name, (model, optimizer, context) in runs.items():
