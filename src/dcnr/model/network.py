@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from dcnr.ids import NetworkId, VNodeId
@@ -128,8 +128,6 @@ class Network:
     """With an int8 base, the model as in its file, which names the packed weights. Another process applies ``rewrites`` to it."""
     trims_padding: bool = False
     """Whether a microbatch ends with its longest example (:mod:`dcnr.compute.padding`), so that tensors may be shorter than declared."""
-    estimated_bytes: dict[Hashable, int] = field(default_factory=dict, init=False, repr=False, compare=False)
-    """Cache of :func:`dcnr.session.memory.hosted_bytes`, by its arguments. ``replace`` makes a model with an empty one."""
 
     @property
     def results(self) -> tuple[OutputSpec, ...]:

@@ -1,16 +1,12 @@
 """The memory that a session's recipe needs on a PNode. Orchestrators place by this estimate, and PNodes accept tickets by it."""
 
 from collections.abc import Collection, Iterable
-from typing import Any, Final
 
 from dcnr.ids import VNodeId
 from dcnr.model.int8_memory import SECOND_WORKER_BYTES, packed_bytes
 from dcnr.model.memory import memory, state_bytes
 from dcnr.model.network import Network
 from dcnr.training.recipe import Recipe
-
-_CACHED_MOST: Final = 256
-"""Size limit of a model's cache of estimates."""
 
 
 def hosted_bytes(
@@ -22,29 +18,21 @@ def hosted_bytes(
     training: bool,
     data_parallel: bool = False,
 ) -> int:
-    """Estimates the memory for hosting ``vnodes``, with ``window`` microbatches of ``rows`` examples in flight.
-
-    It is cached, because an owner asks at every heartbeat whether the auditors still have room.
-    """
-    hosted, cache = tuple(vnodes), network.estimated_bytes
-    options: dict[str, Any] = {
-        "rows": rows,
-        "window": window,
-        "training": training,
-        "delay": recipe.delay,
-        "weight_prediction": recipe.weight_prediction,
-        "optimizer": recipe.optimizer.kind,
-        "momentum": recipe.optimizer.momentum,
-        "weight_gradients": recipe.weight_gradients,
-        "gradient_bits": recipe.gradient_bits,
-        "data_parallel": data_parallel,
-    }
-    key = hosted, *options.values()
-    if (size_bytes := cache.get(key)) is None:
-        if len(cache) >= _CACHED_MOST:
-            cache.clear()
-        size_bytes = cache[key] = memory(network, hosted, **options).total
-    return size_bytes
+    """Estimates the memory for hosting ``vnodes``, with ``window`` microbatches of ``rows`` examples in flight."""
+    return memory(
+        network,
+        vnodes,
+        rows=rows,
+        window=window,
+        training=training,
+        delay=recipe.delay,
+        weight_prediction=recipe.weight_prediction,
+        optimizer=recipe.optimizer.kind,
+        momentum=recipe.optimizer.momentum,
+        weight_gradients=recipe.weight_gradients,
+        gradient_bits=recipe.gradient_bits,
+        data_parallel=data_parallel,
+    ).total
 
 
 def stored_state_bytes(network: Network, recipe: Recipe, vnodes: Iterable[VNodeId]) -> int:
