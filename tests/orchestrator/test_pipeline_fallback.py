@@ -2,11 +2,14 @@
 
 from dataclasses import replace
 
+import pytest
+
 from dcnr.config import Limits
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.search import solve
+from dcnr.protocol.messages import DrainNode
 from dcnr.training.recipe import Recipe
-from tests.orchestrator.test_peer_snapshots import ENDLESS, owner_at, steps_told, told
+from tests.orchestrator.test_peer_snapshots import ENDLESS, bases, owner_at, steps_told, told
 from tests.scenarios.stage import Stage
 
 
@@ -60,14 +63,32 @@ def test_an_updater_on_probation_is_preferred_to_a_pipeline():
     assert not told(stage, "updater_found")
 
 
-def test_a_move_does_not_pause_a_replay():
+def in_a_long_replay():
     stage, updater = with_one_updater(peer_snapshot_least_s=1e6, rebalance_every_s=1.0)
     stage.run_until("orchestrator tells: step_done step=40")
     stage.kill(updater)
-    stage.run_until("orchestrator tells: replaying first=1 last=40")
+    stage.run_till(lambda: 0 < owner_at(stage).steps_to_replay() < 38, "a replay")
+    return stage, updater
+
+
+def test_an_updater_that_is_back_does_not_pause_a_replay():
+    stage, updater = in_a_long_replay()
     stage.start(updater)
-    stage.run_till(lambda: told(stage, "updater_found"), "the updater's return")
-    assert owner_at(stage).steps_to_replay() > 10
     stage.run_till(lambda: is_data_parallel(stage), "the move")
     assert not told(stage, "move_given_up")
     assert len(told(stage, "replaying")) == 1
+
+
+@pytest.mark.parametrize("is_drained", [False, True])
+def test_a_host_that_leaves_during_a_replay_hands_its_progress_over(is_drained):
+    stage, _ = in_a_long_replay()
+    host = next(pnode for pnode in stage.pnodes if pnode.peer in owner_at(stage).hosts())
+    if is_drained:
+        stage.ask(DrainNode(peer=host.peer, on=True))
+    else:
+        stage.leave(host)
+    take_steps(stage)
+    first, second = bases(stage)
+    assert first + 3 <= second < 40
+    assert not told(stage, "move_given_up")
+    assert len(told(stage, "pnode_lost")) == 1

@@ -29,6 +29,8 @@ class Rebalancing:
         now = {v: spot.peer for v, spot in state.placement.items()}
         if isinstance(answer, str) or steps is None or not session.running:
             return
+        if steps.done_step < session.done_step():
+            return  # It computes steps again.
         after = {answer.numeric_class or classes[peer] for peer in answer.spots.values()}
         if {spot.numeric_class for spot in state.placement.values()} != after:
             return  # Another numeric class would cost exactness.
@@ -38,8 +40,8 @@ class Rebalancing:
             return
         since, first = self._moves.running_since
         done = steps.done_step - first
-        if done < limits.rebalance_steps or steps.done_step < session.done_step():
-            return  # Its speed is not known yet, or it computes steps again.
+        if done < limits.rebalance_steps:
+            return  # Its speed is not known yet.
         self._weighed = problem
         alone = set(now.values()) - state.twins.keys() if answer.standbys else set()
         if alone:

@@ -140,7 +140,7 @@ class Moves:
         self._planning = True
         base = await session.peer_snapshots.choose_base()
         self._planning = False
-        if complete() and base.step < session.done_step():
+        if complete() and session.steps is not None and base.step < session.steps.done_step:
             # The session has continued, while the store took its time with the manifest. The next state is moved instead.
             session.strategy.advance()
         elif complete():

@@ -319,7 +319,7 @@ class Placing:
             # Do this only here, where tickets follow, because hosts ignore commands of another epoch than their tickets'.
             session.effects.flows.start(session.log.acquire())
         if self.next_kind is Kind.MOVE and chosen.step < session.done_step():
-            self.next_kind = Kind.ROLLBACK  # The PNodes that kept the newest state were lost meanwhile.
+            self.next_kind = Kind.ROLLBACK  # A replay goes on, or the keepers of the newest state were lost.
         await session.effects.flows.run(self._write(body, before, answer))
         gone = any(
             nodes.is_lost(peer, incarnation) or not session.access.admits(peer)

@@ -119,12 +119,8 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         return self._log.state.newest()
 
     def _keepers(self, snapshot: RestorePoint, vnode: VNodeId) -> list[m.Neighbour]:
-        """The connected PNodes that hold a VNode's state in a peer snapshot, with their current addresses.
-
-        One that has none, as just after its return to a relay, keeps those of the snapshot: a host would refuse a ticket without any.
-        """
-        keepers = ((k, self._effects.nodes.neighbour(k.peer)) for k in snapshot.keepers[vnode] if self._is_here(k))
-        return [current if current.addresses else before for before, current in keepers]
+        """The connected PNodes that hold a VNode's state in a peer snapshot, with their current addresses."""
+        return [self._effects.nodes.neighbour(k.peer) for k in snapshot.keepers[vnode] if self._is_here(k)]
 
     def _is_here(self, keeper: m.Neighbour) -> bool:
         node = self._effects.nodes.usable(keeper.peer)
@@ -145,8 +141,10 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         holders = {}
         for vnode in snapshot.keepers:
             host = state.placement[vnode].peer
-            keepers = self._keepers(snapshot, vnode) or list(snapshot.keepers[vnode])
-            keepers = [k for k in keepers if k.addresses] or keepers
+            # A host refuses a holder without an address. One that is not back at its relay yet has none, but may soon have its former one.
+            reachable = [k for k in self._keepers(snapshot, vnode) if k.addresses]
+            recorded = list(snapshot.keepers[vnode])
+            keepers = reachable or [k for k in recorded if k.addresses and self._is_here(k)] or recorded
             # A leaving PNode may end at any moment, and one that did not answer may have ended.
             keepers.sort(key=lambda k: (self._effects.nodes.in_doubt(k.peer), self._effects.nodes.is_leaving(k.peer)))
             holders[vnode] = next((k for k in keepers if k.peer == host), keepers[0])
@@ -238,17 +236,15 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         if self._current is not None:
             return True
         stored = self._checkpoints.step_in_flight == step
-        # A move withdraws no reported step, so it begins when a replay has caught up.
-        moving = self.wanted and step >= self._owner.done_step()
-        # It does not wait for the next commit, which may begin much later if the store is slow.
-        if not (stored or moving) and (
+        # A move does not wait for the next commit, which may begin much later if the store is slow.
+        if not (stored or self.wanted) and (
             self._log.state.two_updaters
             or self._checkpoints.due(step)
             or not self._save_interval.due(self._effects.now, urgent=self.urgent(step))
         ):
             return True
         taken = not stored and self._take(step)
-        if moving and (stored or taken):
+        if self.wanted and (stored or taken):
             self._hold_at(step)
         return not taken
 

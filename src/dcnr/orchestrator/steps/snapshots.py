@@ -43,9 +43,6 @@ class SnapshotOwner(Protocol):
 
     def hosts(self) -> Mapping[PeerId, object]: ...
 
-    def done_step(self) -> int:
-        """The newest step that was reported to clients as done. A replay computes earlier ones again."""
-
     def emit(self, event: events.SessionEvent) -> None: ...
 
     def advance(self) -> None:
