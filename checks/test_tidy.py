@@ -35,6 +35,7 @@ PROCESS_OWNERS = (
 READS_ENVIRONMENT = {
     "dcnr.runtime.supervisor": "it hands its own environment on to its children",
     "dcnr.data.remote.opening": "the variables of S3 are those of all its clients",
+    "dcnr.data.documents.extraction": "the process that reads files limits the threads of NumPy before it is loaded",
     "dcnr.llm.cache": "variables say where a user's caches are",
     "dcnr.huggingface.sources": "OLLAMA_MODELS says where Ollama has its models",
     "dcnr.gpu_serving.llama_model": "variables say where llama.cpp is installed",

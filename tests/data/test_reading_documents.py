@@ -4,6 +4,7 @@ import sys
 from contextlib import aclosing
 
 import docx
+import psutil
 import pytest
 from docx.oxml import parse_xml
 from docx.oxml.ns import nsdecls
@@ -155,6 +156,18 @@ async def test_a_pdf_that_never_ends_is_refused_at_each_limit(limit, cause):
             await reader.read("endless.pdf", endless_pdf())
         reader.wall_s = 120
         assert (await reader.read("a.txt", b"Fine."))[0].passages[0].text == "Fine."
+
+
+@pytest.mark.trial
+async def test_reading_a_table_starts_no_thread_for_each_core(monkeypatch):
+    monkeypatch.setenv("OPENBLAS_NUM_THREADS", "64")
+    async with aclosing(Reader()) as reader:
+        await reader.read("a.txt", b"Fine.")
+        process = psutil.Process(reader._process.pid)
+        threads = process.num_threads()
+        document, _ = await reader.read("fees.csv", b"who,fee\nadults,30\n")
+        assert "30" in document.passages[0].text
+        assert process.num_threads() == threads
 
 
 async def test_a_missing_library_is_named(monkeypatch):

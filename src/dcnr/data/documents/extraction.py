@@ -9,6 +9,7 @@ from __future__ import annotations
 import gc
 import hashlib
 import json
+import os
 import sys
 from pathlib import PurePosixPath
 
@@ -92,6 +93,7 @@ def _shared(block: Block, doubts: set[str]) -> Block:
 
 
 def main(cpu_s: float, memory_bytes: int) -> None:
+    os.environ["OPENBLAS_NUM_THREADS"] = "1"  # A thread for each core would take 40 MiB of the limit each.
     sandbox.limit_memory(memory_bytes)
     gc.freeze()
     gc.set_threshold(_GC_THRESHOLD)
