@@ -294,7 +294,9 @@ def pause(
         (folder / settings.PAUSED).touch(0o600)
     if not user_of(folder):
         outlook = (
-            "`dcnr join` or `dcnr service restart` starts it" if undo else "It starts paused, until `dcnr pause --undo`"
+            "`dcnr join` or `dcnr service restart join` starts it"
+            if undo
+            else "It starts paused, until `dcnr pause --undo`"
         )
         say(f"this machine's PNode is {'not paused any more, but' if undo else 'paused, and'} does not run. {outlook}")
         return

@@ -68,7 +68,7 @@ class Detached:
         ]
 
     def persist(self) -> str:
-        return "No service manager is used, so it does not start by itself after a reboot: `dcnr service restart` starts it."
+        return "No service manager is used, so it does not start by itself after a reboot: `dcnr service restart NAME` starts it."
 
 
 def watch(file: Path) -> None:
