@@ -29,8 +29,8 @@ for name in [name for name in os.environ if name.startswith(("DCNR_", "AWS_"))]:
     del os.environ[name]
 # The portable worker process loads torch again, which takes seconds. Tests of mixed machines remove this.
 os.environ[OFFER_PORTABLE] = "0"
-# A volunteer's PNode would rest while the other tests use the processor.
-os.environ["DCNR_JOIN_LOW_PRIORITY"] = "0"
+# The PNodes of volunteers and of local networks would rest while the other tests use the processor.
+os.environ["DCNR_JOIN_LOW_PRIORITY"] = os.environ["DCNR_UP_LOW_PRIORITY"] = "0"
 # Before anything loads torch: the test processes share the cores, and the number of threads reaches bits.
 os.environ["OMP_NUM_THREADS"] = os.environ["MKL_NUM_THREADS"] = "1"
 # Threads of one process that wait for each other would take the cores from the other processes.

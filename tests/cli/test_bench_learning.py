@@ -99,10 +99,10 @@ def test_a_killed_run_continues_and_asks_about_the_changed_documents(tmp_path):
         (week / name).write_text("\n".join(lines))
     model = small_qwen3.write(tmp_path / "model")
     arguments = "bench", "learning", week, "--model", model, "--home", home, "--steps", steps
-    # Without the encoder, documents are searched by keywords.
-    environment = os.environ | {"HF_HUB_OFFLINE": "1", "HF_HUB_CACHE": str(tmp_path / "hub")}
     # The week needs no torch, which each start of the PNode would load twice.
     with without_torch(tmp_path / "installation"):
+        # Without the encoder, documents are searched by keywords.
+        environment = os.environ | {"HF_HUB_OFFLINE": "1", "HF_HUB_CACHE": str(tmp_path / "hub")}
         options = {"args": python_command("dcnr.cli.main", *arguments), "env": environment, "text": True}
 
     with subprocess.Popen(**options, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as killed:

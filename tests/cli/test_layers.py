@@ -130,6 +130,7 @@ def test_debug_in_the_file_is_in_effect(file: Path) -> None:
 
 def test_every_option_of_every_command_is_shown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("DCNR_JOIN_LOW_PRIORITY")
+    monkeypatch.delenv("DCNR_UP_LOW_PRIORITY")
     everything = shown()
     assert len(everything) > 80
     assert {"dcnr --debug", "dcnr pnode --memory", "dcnr network template --preset"} <= set(everything)

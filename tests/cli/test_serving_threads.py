@@ -35,7 +35,7 @@ def test_only_explicit_threads_of_a_local_network_limit_inference(tmp_path, monk
 
 @pytest.mark.parametrize(("typed", "expected"), [((), True), (("--no-low-priority",), False)])
 def test_a_local_network_has_low_priority_unless_that_is_turned_off(tmp_path, monkeypatch, typed, expected):
-    monkeypatch.delenv("DCNR_UP_LOW_PRIORITY", raising=False)
+    monkeypatch.delenv("DCNR_UP_LOW_PRIORITY")
     assert pnode_of_up(tmp_path, monkeypatch, typed)["low_priority"] is expected
 
 

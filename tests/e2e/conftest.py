@@ -11,7 +11,7 @@ if HAS_TORCH:
 
 
 @pytest.fixture
-def work_for_all(monkeypatch):
+def idling_steps(monkeypatch):
     """Like ``following.WORK_FOR_ALL``, for forked PNodes that the test starts: their steps last because they idle, not by their size."""
     monkeypatch.setenv(MICROBATCH_DELAY, "0.1")
     return {"batch_size": 12, "microbatches": 12}

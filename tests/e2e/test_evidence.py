@@ -71,7 +71,7 @@ def test_the_evidence_against_a_liar_is_stored_and_proves_that_it_lied(
 @pytest.mark.trial
 @pytest.mark.timeout(300)
 def test_a_wrong_sum_of_gradients_never_counts_and_is_proven(
-    processes: Processes, work_for_all: dict[str, int]
+    processes: Processes, idling_steps: dict[str, int]
 ) -> None:
     address, invite = found_community(processes, "--test")
     joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", invite)
@@ -86,7 +86,7 @@ def test_a_wrong_sum_of_gradients_never_counts_and_is_proven(
             found = (json.loads(event.data) for event in client.events() if event.kind == "audited")
             return [audit for audit in found if audit["peer"] == peer]
 
-        run = train(client, 100_000, **work_for_all)
+        run = train(client, 100_000, **idling_steps)
         until(lambda: audited(stranger.peer))
         passed = audited(stranger.peer)[0]
         assert (passed["result"], passed["auditors"]) == ("passed", [trusted.peer])

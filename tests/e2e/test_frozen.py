@@ -142,7 +142,7 @@ def test_a_pipeline_with_trimmed_microbatches_has_the_bits_of_the_oracle_and_pas
     ],
 )
 def test_a_liar_is_proven_wrong_by_evidence_that_only_names_the_base(
-    processes: Processes, tmp_path: Path, precision: str, memory: str, wrong: str, work_for_all: dict[str, int]
+    processes: Processes, tmp_path: Path, precision: str, memory: str, wrong: str, idling_steps: dict[str, int]
 ) -> None:
     address, invite = found_community(processes, "--test")
     joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", invite)
@@ -162,7 +162,7 @@ def test_a_liar_is_proven_wrong_by_evidence_that_only_names_the_base(
             client.drain(stranger)
         wait_for_nodes(client, 3)
         # Until the first checkpoint is due, a rollback can also undo the steps that were settled before an auditor had joined.
-        options = work_for_all if memory == "1G" else {}
+        options = idling_steps if memory == "1G" else {}
         run = train(client, tmp_path, precision=precision, checkpoint_every=ENDLESS, **options)
         until(lambda: run.info().placement)
         client.drain(stranger, on=False)

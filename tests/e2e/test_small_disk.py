@@ -33,7 +33,7 @@ def command(*words):
 @pytest.mark.trial
 @pytest.mark.timeout(200)
 def test_it_is_warned_of_less_and_then_serves_and_contributes_without_a_second_download(
-    processes, tmp_path, work_for_all
+    processes, tmp_path, idling_steps
 ):
     address, invite = found_community(processes)
     with dcnr.connect(address) as client:
@@ -70,7 +70,7 @@ def test_it_is_warned_of_less_and_then_serves_and_contributes_without_a_second_d
         options = {"steps": ENDLESS, "schedule": dcnr.Constant(), "eval_every": 0, "checkpoint_every": ENDLESS}
         lora = dcnr.LoRA(rank=8, base_precision="int8")
         run = client.train(
-            release.name, str(tmp_path / "chats.jsonl"), lora=lora, public=True, **options, **work_for_all
+            release.name, str(tmp_path / "chats.jsonl"), lora=lora, public=True, **options, **idling_steps
         )
 
         def refusals():
