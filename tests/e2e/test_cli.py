@@ -379,7 +379,10 @@ def test_ctrl_c_detaches_and_the_session_can_be_stopped_and_resumed(
 
 
 @pytest.mark.plain_processes
-def test_up_is_found_by_the_other_commands_and_ends_with_ctrl_c(local: LocalNetwork, tmp_path: Path) -> None:
+def test_up_is_found_by_the_other_commands_and_ends_with_ctrl_c(
+    local: LocalNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("DCNR_UP_LOW_PRIORITY")
     environment = {"XDG_STATE_HOME": str(tmp_path / "state"), "DCNR_NETWORK": "", "DCNR_PNODE_LISTEN": "127.0.0.1:0"}
     options = ("--pnodes", "2", "--memory", "64MiB", "--listen", "127.0.0.1:0", "--home", str(tmp_path / "home"))
     options = (*options, "--http", "127.0.0.1:0")
