@@ -84,6 +84,7 @@ def test_a_host_that_leaves_during_a_replay_hands_its_progress_over(is_drained):
     stage, _ = in_a_long_replay()
     host = next(pnode for pnode in stage.pnodes if pnode.peer in owner_at(stage).hosts())
     if is_drained:
+        stage.world.checker.causes += 1  # The handover is logged as a rollback.
         stage.ask(DrainNode(peer=host.peer, on=True))
     else:
         stage.leave(host)

@@ -217,9 +217,10 @@ class TestSignedAddresses:
 class TestRefusedAtTheStart:
     """By name and reason."""
 
-    def refusal(self, url: str, environment: dict[str, str]) -> str:
+    def refusal(self, url: str, environment: dict[str, str], timeout_s: float = 0.5) -> str:
+        limits = replace(LIMITS, store_open_s=timeout_s)
         with pytest.raises(StoreError) as caught:
-            asyncio.run(open_store(url, environment, LIMITS))
+            asyncio.run(open_store(url, environment, limits))
         assert url in str(caught.value) or "endpoint" in str(caught.value)
         return str(caught.value)
 
@@ -252,7 +253,8 @@ class TestRefusedAtTheStart:
                 await open_store(f"s3://{bucket}/x", {"AWS_ENDPOINT_URL": f"http://127.0.0.1:{proxy.port}"}, limits)
 
     def test_tls_that_the_server_does_not_speak(self, bucket: str, s3: S3Server) -> None:
-        found = self.refusal(f"s3://{bucket}/x", {"AWS_ENDPOINT_URL": f"https://127.0.0.1:{s3.port}"})
+        environment = {"AWS_ENDPOINT_URL": f"https://127.0.0.1:{s3.port}"}
+        found = self.refusal(f"s3://{bucket}/x", environment, LIMITS.store_open_s)  # A busy server has to answer.
         assert "does not support TLS" in found
 
     @pytest.mark.parametrize("endpoint", ["127.0.0.1:7480", "ftp://host", "http://"])

@@ -164,7 +164,8 @@ def _is_ready(service: Service, pid: int, waited_s: float) -> bool:
         if (domain := service.domain) is not None:
             # The sockets of a process with a capability are hidden from its own account.
             return bool(gateway_probe(domain.name)) and domain.certificate_file.exists()
-        listens = any(one.status == psutil.CONN_LISTEN for one in psutil.Process(user).net_connections())
+        connections = psutil.Process(user).net_connections()
+        listens = any(connection.status == psutil.CONN_LISTEN for connection in connections)
         return listens or (service.is_pnode and waited_s > _PNODE_SETTLED_S)
     except psutil.NoSuchProcess:
         return False
@@ -175,8 +176,6 @@ def _is_or_descends_from(pid: int, ancestor: int) -> bool:
     import psutil
 
     with suppress(psutil.Error):
-        process: psutil.Process | None = psutil.Process(pid)
-        while process is not None and process.pid != ancestor:
-            process = process.parent()
-        return process is not None
+        process = psutil.Process(pid)
+        return ancestor in {relative.pid for relative in (process, *process.parents())}
     return False

@@ -461,7 +461,7 @@ class SessionChecker:
                 self._reported_step = min(self._reported_step, after.newest().step)
 
     def _placed(self, entry: Entry) -> None:
-        if entry.kind is Kind.ROLLBACK and not self._hands_replay_over():
+        if entry.kind is Kind.ROLLBACK:
             self.rollbacks += 1
             causes = self._parent.causes + self._no_room
             # A PNode that misbehaves may have less memory than it announced, and what it has done is undone when it is found.
@@ -480,11 +480,6 @@ class SessionChecker:
             self._check_peer_snapshot(self.state.base)
         self._placements[entry.index], self._begun_step = self.state, self.state.base.step
         self._track_exposure()
-
-    def _hands_replay_over(self) -> bool:
-        """Whether the newest placement continues a replay exactly after the last step that the previous one has begun."""
-        bases = [placement.base.step for placement in self._placements.values()]
-        return bool(bases) and bases[-1] < self._begun_step == self.state.base.step < self._reported_step
 
     def _track_exposure(self) -> None:
         """Forget the steps that a new placement discards, and record who may compute its own."""

@@ -30,7 +30,7 @@ class Rebalancing:
         if isinstance(answer, str) or steps is None or not session.running:
             return
         if steps.done_step < session.done_step():
-            return  # It computes steps again.
+            return  # A better placement waits until the replay has caught up.
         after = {answer.numeric_class or classes[peer] for peer in answer.spots.values()}
         if {spot.numeric_class for spot in state.placement.values()} != after:
             return  # Another numeric class would cost exactness.
