@@ -13,7 +13,8 @@ from pathlib import Path
 from sqlite3 import Connection
 from typing import Any
 
-from dcnr.answers.excerpts.findings import Findings, Search, with_omissions
+from dcnr.answers.quotes.findings import Findings, Search
+from dcnr.answers.quotes.section import with_omissions
 from dcnr.answers.search.database import Threads
 from dcnr.answers.search.embeddings import Embeddings
 from dcnr.answers.search.encoder import Vectors
@@ -133,19 +134,16 @@ class Library:
         fits. Raises :class:`Unavailable` if that may be due to a failure of the index."""
         found = await self._search(asked, lambda search: search.passages(limit)) or []
         self._check_found(found)
-        return list(map(self._named, found))
+        return found
 
     async def find(self, messages: Sequence[Mapping[str, Any]], today: str) -> Findings:
-        """Returns the excerpts for a conversation's last question on the ISO date ``today``. Raises as :meth:`search` does."""
+        """Returns the quotes and excerpts for a conversation's last question on the ISO date ``today``. Raises as :meth:`search` does."""
         findings = await self._search(messages, lambda search: search.findings(today)) or Findings()
         self._check_found(findings.sources)
-        return replace(findings, sources=list(map(self._named, findings.sources)))
-
-    def _named(self, source: Source) -> Source:
-        return replace(source, name=self._distinct_names.get(source.document, source.name))
+        return findings
 
     async def encode(self, texts: Sequence[str]) -> Vectors | None:
-        """Returns the unit vectors of short texts; ``None`` while search is by keywords."""
+        """Returns the :meth:`~.scope.Scope.scaled` vectors of short texts; ``None`` while search is by keywords."""
         return await self._embeddings.encode(texts) if self._embeddings else None
 
     async def _search[Result](
@@ -158,7 +156,8 @@ class Library:
         if query is None:
             return None
         meaning = await self._embeddings.meaning(query.texts) if self._embeddings else None
-        return await self._read(lambda db, approved: run(Search(db, query, approved, self.kept, meaning)))
+        names = self._distinct_names
+        return await self._read(lambda db, approved: run(Search(db, query, approved, names, self.kept, meaning)))
 
     def _check_found(self, found: Sequence[Source]) -> None:
         if self.problem and self.count and not found:
@@ -173,7 +172,8 @@ class Library:
             for table, id in product(("former", "passages"), wanted):
                 for _, source in select(db, "id", id, table):
                     if source.document in approved:
-                        dated = replace(self._named(source), date=approved[source.document])
+                        name = self._distinct_names.get(source.document, source.name)
+                        dated = replace(source, name=name, date=approved[source.document])
                         found[id] = with_omissions(dated, self.kept)
             return found
 

@@ -7,8 +7,8 @@ from enum import StrEnum
 
 from dcnr.answers.corrections.lookup import Correction
 from dcnr.answers.prompts import ChatPrompt
+from dcnr.answers.quotes.reply import Reply
 from dcnr.answers.search.index import Source
-from dcnr.documents.content.excerpts import Excerpt
 from dcnr.documents.language.detection import asked_language
 
 
@@ -16,40 +16,36 @@ class AnswerType(StrEnum):
     """The values of ``answer_type`` in a response."""
 
     DOCUMENTS = "documents"
+    """Quotes; or for a summary or a request that is not plain, what the model writes from excerpts."""
     GENERAL = "general"
     """The model answers without excerpts."""
     GUESS = "guess"
-    """The model answers although the excerpts may lack the answer: on request, or if the index or the prompt was incomplete."""
+    """The model answers in its own words, on request."""
     CORRECTION = "correction"
     DECLINED = "declined"
+    """There is no sure answer, and the nearest text follows."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """How a question is answered. For a correction or a declined answer, the model does not complete ``prompt``."""
+    """How a question is answered."""
 
     answer_type: AnswerType
     prompt: ChatPrompt
     cites: bool = False
     """Whether citations are added to the model's text."""
-    quotes: bool = False
-    """Whether the list that the answer's first sentence rests on is inserted after it."""
+    reply: Reply | None = None
+    """The text that code has written; ``None`` = the model completes ``prompt``."""
     correction: Correction | None = None
 
     @property
-    def is_generated(self) -> bool:
-        return self.answer_type not in (AnswerType.CORRECTION, AnswerType.DECLINED)
-
-    @property
     def sources(self) -> list[Source]:
-        return list(self.correction.sources if self.correction else self.prompt.sources)
+        return list(self.reply.sources if self.reply else self.prompt.sources)
 
     @property
-    def citable(self) -> list[Excerpt]:
-        """The excerpts whose numbers are attached to the sentences that they support."""
-        if self.correction:
-            return [source.quoting().excerpt for source in self.sources]
-        return [source.excerpt for source in self.sources] if self.cites else []
+    def has_citations(self) -> bool:
+        """Whether numbers in brackets refer to the sources."""
+        return bool(self.sources) and (self.cites or self.reply is not None)
 
     @property
     def language(self) -> str:

@@ -1,27 +1,29 @@
-"""Decides how a question to a community's documents is answered: by a correction, from excerpts, or not at all."""
+"""Decides how a question to a community's documents is answered: by a correction, with quotes, or in the model's own words."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Protocol
 
 from dcnr.answers.corrections.lookup import Correction, Corrections
-from dcnr.answers.gate.calibration import Calibrations, Threshold
-from dcnr.answers.gate.question import gate_question
 from dcnr.answers.library import Library
+from dcnr.answers.marks import leading_sentence
 from dcnr.answers.outcome import AnswerType, Outcome
+from dcnr.answers.pointer import Pointer, pointer_for
 from dcnr.answers.ports import TextModel
-from dcnr.answers.prompts import ChatPrompt, Conversation, allowed_model, answer_prompts, for_documents
+from dcnr.answers.prompts import ChatPrompt, Conversation, allowed_model, answer_prompts
+from dcnr.answers.quotes.choice import Choice, quoted_reply
+from dcnr.answers.quotes.findings import Findings
+from dcnr.answers.quotes.quote import quotes_in
+from dcnr.answers.quotes.reply import Reply
 from dcnr.completions.request import CompletionParams
-from dcnr.documents.content.excerpts import Excerpt
-from dcnr.documents.content.passages import Passage
-from dcnr.documents.grounding.own_words import without_citations
-from dcnr.documents.grounding.prompt import with_excerpts
-from dcnr.documents.language.sentences import sentences
+from dcnr.documents.language.detection import asked_language
 
-_CORRECTION_MARGIN = 1.0
-"""Added to the gate's threshold for a correction, which is served in the community's name."""
+_NONE_BIAS = 5.0
+"""Logit bias of the reply that no quote answers. It only chooses the lead-in."""
+_SCORE_BIAS = 0.0
+"""Logit bias of a quote for each unit of its score in the search, relative to the best."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,7 +34,7 @@ class AnswerRequest:
     is_plain: bool
     """Whether the reply is prose for a user's message. All other replies must be exactly what the model has generated."""
     guesses: bool
-    """Whether the model answers in any case, without a correction or the gate."""
+    """Whether the model answers in its own words, in place of quotes or a correction."""
     allows_corrections: bool
 
 
@@ -40,11 +42,12 @@ class Asker(Protocol):
     """The side that has received a request, and sends its completions to the model."""
 
     async def prepare(self, prompt: ChatPrompt) -> None:
-        """Parses the request's other settings for this prompt, so that an invalid one costs no gate. Raises :class:`~dcnr.errors.UsageError`."""
+        """Parses the request's other settings for this prompt, so that an invalid one costs no computation. Raises
+        :class:`~dcnr.errors.UsageError`."""
         ...
 
-    async def ask_gate(self, model: TextModel, params: CompletionParams) -> int | None:
-        """Returns the gate's token, once the request has had its turn; ``None`` = no replica supports the gate."""
+    async def ask(self, model: TextModel, params: CompletionParams) -> int | None:
+        """Returns the pointer's token, once the request has had its turn; ``None`` = no replica can compute it now."""
         ...
 
 
@@ -54,68 +57,65 @@ class Planner:
 
     library: Library
     corrections: Corrections
-    calibrations: Calibrations
 
     async def decide(self, request: AnswerRequest, asker: Asker) -> Outcome:
-        """Searches, looks for a correction, and asks the gate. Raises the errors of the search, of ``asker`` and of the model."""
-        library, conversation = self.library, request.conversation
+        """Searches, looks for a correction, and lets the model point. Raises the errors of the search and of ``asker``."""
+        library, messages = self.library, request.conversation.chat.messages
 
         # Search.
-        findings = await library.find(conversation.chat.messages, conversation.today)
-        has_documents, is_indexed = library.count > 0, library.is_complete
-        model = allowed_model(conversation.model, library, findings.sources)
-        [prompt] = await answer_prompts([replace(conversation, model=model)], library, findings.sources)
+        findings = await library.find(messages, request.conversation.today)
+        is_default = request.is_plain and not request.guesses
+        is_quoted = is_default and findings.question is not None
+        model = allowed_model(request.conversation.model, library, findings.sources)
+        conversation = replace(request.conversation, model=model)
+        [prompt] = await answer_prompts([conversation], library, () if is_quoted else findings.sources)
         await asker.prepare(prompt)
-        answer_type = AnswerType.DOCUMENTS if prompt.sources else AnswerType.GENERAL
-        answer = Outcome(answer_type, prompt, cites=request.is_plain, quotes=findings.asks_for_list)
-        # Asking starts the calibration, so even a greeting prepares the gate.
-        threshold = self.calibrations.threshold(model) if has_documents else None
-        if request.guesses:
-            return replace(answer, answer_type=AnswerType.GUESS)
-        if not request.is_plain:
-            return answer
+        language = asked_language(messages)
 
         # Correction.
-        if request.allows_corrections:
-            correction = await self.corrections.find(conversation.chat.messages, findings.sources)
-            if correction and correction.is_doubtful and not await self._confirms(asker, prompt, correction):
+        if is_default and request.allows_corrections:
+            correction = await self.corrections.find(messages, findings.sources)
+            if correction and correction.is_doubtful and not await self._confirms(asker, conversation, correction):
                 correction = correction.fallback
             if correction:
-                return Outcome(AnswerType.CORRECTION, prompt, correction=correction)
+                quotes = list(quotes_in(correction.quotation, correction.sources)) if correction.quotation else []
+                reply = Reply(correction.answer, quotes, correction.sources, language)
+                return Outcome(AnswerType.CORRECTION, prompt, reply=reply, correction=correction)
 
-        # Gate. An answer passes if the model cannot be asked.
-        if not (findings.needs_gate and has_documents):
-            return answer
-        if prompt.sources and await _passes_gate(asker, prompt.conversation, answer.citable, threshold, default=True):
-            return answer
-        if findings.may_be_general:
-            return Outcome(AnswerType.GENERAL, await prompt.conversation.prompt())
-        if not is_indexed or len(prompt.sources) < len(findings.sources):  # The documents may still have the answer.
-            return replace(answer, answer_type=AnswerType.GUESS)
-        return Outcome(AnswerType.DECLINED, prompt)
+        # Quotes.
+        if is_quoted:
+            choice = await self._choice(asker, conversation, findings)
+            is_declined = not findings.candidates or (choice is not None and not choice.is_sure)
+            answer_type = AnswerType.DECLINED if is_declined else AnswerType.DOCUMENTS
+            return Outcome(answer_type, prompt, reply=quoted_reply(findings.candidates, choice, language))
 
-    async def _confirms(self, asker: Asker, prompt: ChatPrompt, correction: Correction) -> bool:
-        """Whether the model says that the correction of a similar question answers this one. A simple gate cannot tell."""
-        model = for_documents(prompt.conversation.model, self.library)
-        threshold = self.calibrations.threshold(model)
-        if threshold is None or threshold.is_simple:
-            return False
-        text = f"{correction.question}\n{without_citations(correction.answer)}"
-        excerpt = Excerpt(Passage(title="", text=text), tuple(sentences(text)))
-        stricter = replace(threshold, score=threshold.score + _CORRECTION_MARGIN)
-        conversation = replace(prompt.conversation, model=model)
-        return await _passes_gate(asker, conversation, [excerpt], stricter, default=False)
+        # The model's own words.
+        answer_type = AnswerType.DOCUMENTS if prompt.sources else AnswerType.GENERAL
+        return Outcome(AnswerType.GUESS if request.guesses else answer_type, prompt, cites=request.is_plain)
+
+    async def _choice(self, asker: Asker, conversation: Conversation, findings: Findings) -> Choice | None:
+        """Returns the model's choice among the candidates; ``None`` if it cannot be asked."""
+        model, candidates = conversation.model, findings.candidates
+        pointer = await pointer_for(model, conversation.chat, [candidate.found.excerpt for candidate in candidates])
+        if pointer is None or findings.question is None:
+            return None
+        biases: dict[int | None, float] = {}
+        for index, candidate in enumerate(candidates[: pointer.count]):
+            biases[index] = _SCORE_BIAS * min(candidate.score - candidates[0].score, 0)
+        token = await asker.ask(model, pointer.completion(biases | {None: _NONE_BIAS}))
+        if token is None:
+            return None
+        if (index := pointer.choice(token)) is None:  # The prefix cache has the prompt, so this costs one more token.
+            return Choice(await _pointed(asker, model, pointer, biases) or 0, is_sure=False)
+        marked = await leading_sentence(self.library, findings.question, candidates[index].found)
+        return Choice(index, is_sure=True, marked=marked)
+
+    async def _confirms(self, asker: Asker, conversation: Conversation, correction: Correction) -> bool:
+        """Whether the model says that the correction of a similar question answers this one."""
+        return False
 
 
-async def _passes_gate(
-    asker: Asker, conversation: Conversation, excerpts: Sequence[Excerpt], threshold: Threshold | None, *, default: bool
-) -> bool:
-    """Whether the model says that ``excerpts`` answer the last question; ``default`` if it cannot be asked."""
-    if threshold is None:
-        return default
-    messages = with_excerpts(conversation.chat.messages, excerpts, conversation.today, threshold.question)
-    question = await gate_question(conversation.model, replace(conversation.chat, messages=messages))
-    if question is None:
-        return default
-    token = await asker.ask_gate(conversation.model, question.completion(threshold.score))
-    return default if token is None else token != question.no
+async def _pointed(asker: Asker, model: TextModel, pointer: Pointer, biases: Mapping[int | None, float]) -> int | None:
+    """Returns the index of the text that a model chooses; ``None`` if it chooses none, or cannot be asked."""
+    token = await asker.ask(model, pointer.completion(biases))
+    return None if token is None else pointer.choice(token)

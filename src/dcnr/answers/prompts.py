@@ -96,7 +96,6 @@ async def answer_prompts(
     get the same setting and sources: as many of the first ones as fit."""
     prepared = []
     for conversation in await with_community_setting(conversations, library):
-        # Some templates write this switch at the beginning, where it would end the prefix that is shared with the gate.
         chat = replace(conversation.chat, variables={"enable_thinking": False, **conversation.chat.variables})
         reserved_tokens = (
             await _reserved_tokens(conversation, sources) if conversation.truncates and library.count else 0

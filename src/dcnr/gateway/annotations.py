@@ -15,7 +15,7 @@ _CODE_OR_CITATION = re.compile(r"```.*?(?:```|\Z)|`[^`\n]*`|\[(?P<numbers>\d\d?(
 
 def url_citations(gateway: Gateway, generation: GenerationRequest, text: str) -> list[dict[str, Any]]:
     """The members of an annotation for each source that a citation in ``text`` names. Indexes count code points."""
-    if not (generation.outcome and generation.outcome.citable):
+    if not (generation.outcome and generation.outcome.has_citations):
         return []
     citations = []
     for match in _CODE_OR_CITATION.finditer(text):

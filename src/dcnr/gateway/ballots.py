@@ -2,8 +2,8 @@
 
 Only the texts of the answers depend on which is whose. The seeds and the order are secret, both models use the same sampling
 settings, no shared prefix cache and no speculative decoding, and both decode until each has as many tokens as the longer answer,
-before either is shown. Reasoning is never shown: it is no part of an answer, and its presence or style would tell which model is which. So would the gate,
-whose threshold belongs to a model; and a correction would replace both answers. Ballots use neither.
+before either is shown. Reasoning is never shown: it is no part of an answer, and its presence or style would tell which model is which. Quotes and
+corrections would replace both answers, so ballots compare the models' own words.
 
 Only trusted PNodes get a ballot.
 """
@@ -27,6 +27,8 @@ from starlette.responses import Response
 from dcnr.answers.library import Library
 from dcnr.answers.ports import TextModel
 from dcnr.answers.prompts import Conversation, answer_prompts, current_date
+from dcnr.answers.quotes.quote import Quote, quotes_in
+from dcnr.answers.quotes.reply import Reply
 from dcnr.answers.search.index import Source, numbered
 from dcnr.completions.fields import Fields
 from dcnr.completions.messages import read_chat_input
@@ -34,9 +36,8 @@ from dcnr.completions.ports import Prompt
 from dcnr.completions.reasoning import reasoning_after
 from dcnr.completions.request import CompletionParams
 from dcnr.completions.text_stream import TextChunk, interleave
-from dcnr.documents.content.quotation import Quotation, read_quotation
+from dcnr.documents.content.quotation import read_quotation
 from dcnr.documents.grounding.citations import Citer
-from dcnr.documents.grounding.quoting import quotation_markdown
 from dcnr.documents.language.detection import asked_language
 from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
@@ -147,10 +148,8 @@ async def answer_pair(
     return answers
 
 
-async def _held_out_sources(
-    library: Library, prepared: m.BallotPrepared
-) -> tuple[Sequence[Source], str, list[Quotation]]:
-    """Returns the excerpts of a held-out example that still exist, its date, and its list if it has one. Without excerpts, it gets its
+async def _held_out_sources(library: Library, prepared: m.BallotPrepared) -> tuple[Sequence[Source], str, list[Quote]]:
+    """Returns the excerpts of a held-out example that still exist, its date, and its quotes. Without excerpts, it gets its
     whole passages."""
     context, known = json.loads(prepared.context or b"{}"), await library.passages(prepared.passages)
     references, sources = read_excerpts(context.get("excerpts", []), len(prepared.passages)), []
@@ -164,39 +163,19 @@ async def _held_out_sources(
     return (
         sources,
         context["setting"]["today"] if "setting" in context else current_date(),
-        [quotation] if quotation else [],
+        list(quotes_in(quotation, sources)) if quotation else [],
     )
 
 
-def _shown(
-    answers: Sequence[TextChunk],
-    sources: Sequence[Source],
-    language: str,
-    quotations: list[Quotation],
-    *,
-    quotes: bool,
-    passage_url: Callable[[str], str],
-) -> dict[str, Any]:
-    """Returns the JSON of both sides' answers with their citations. The lists that they rest on, and ``quotations``, are shown once."""
-    excerpts, shown = [source.excerpt for source in sources], dict[str, Any]()
+def _shown(answers: Sequence[TextChunk], quoted: Reply, passage_url: Callable[[str], str]) -> dict[str, Any]:
+    """Returns the JSON of both sides' answers with their citations, and of the quotes against which a voter can check them."""
+    excerpts, shown = [source.excerpt for source in quoted.sources], dict[str, Any]()
     for side, answer in zip(SIDES, answers, strict=True):
-        citer, text = Citer(excerpts, language, quotes=quotes), answer.text.strip()
-        if sources:
+        citer, text = Citer(excerpts, quoted.language), answer.text.strip()
+        if excerpts:
             text = citer.push(text) + citer.finish()
-        shown[side] = {
-            "text": text,
-            "cut": answer.finish == "length" and not citer.quotation,
-            "citations": citer.citations,
-        }
-        if citer.quotation:
-            quotations = [*quotations, citer.quotation]
-    distinct: list[Quotation] = []
-    for quotation in sorted(quotations, key=lambda quotation: -len(quotation.sentences)):
-        if not any(set(quotation.sentences) <= set(longer.sentences) for longer in distinct):
-            distinct.append(quotation)
-    lists = (quotation_markdown(quotation, excerpts, language, passage_url) for quotation in distinct)
-    quoted = "".join(lists).strip()
-    return shown | {"quoted": quoted} if quoted else shown
+        shown[side] = {"text": text, "cut": answer.finish == "length", "citations": citer.citations}
+    return shown | {"quoted": quoted.markdown(passage_url)} if quoted.quotes else shown
 
 
 def routes() -> list[Route]:
@@ -236,12 +215,12 @@ def routes() -> list[Route]:
         models = [await request.app.state.gateway.network.model(id) for id in (prepared.candidate, prepared.current)]
         library = people_of(request).library
         if prepared.prompt:
-            found, today, quotations = await _held_out_sources(library, prepared)
-            quotes = False
+            found, today, quotes = await _held_out_sources(library, prepared)
         else:
             today = current_date()
             findings = await library.find(messages, today)
-            found, quotes, quotations = findings.sources, findings.asks_for_list, []
+            found = findings.sources
+            quotes = [version.quote for best in findings.candidates[:1] for version in best.versions]
         limits, waiter = gateway.limits, gateway.waiter
         models = [model.with_privacy(TRUSTED_DATA) for model in models]  # A host would know which answer is whose.
         # People judge the models as the chat page asks them, and as their corrections were trained.
@@ -270,9 +249,9 @@ def routes() -> list[Route]:
         if len(own) > _PAIRS_KEPT:
             del own[next(iter(own))]
         ordered = answers if side == SIDES[0] else answers[::-1]
-        shown = _shown(
-            ordered, sources, asked_language(messages), quotations, quotes=quotes, passage_url=gateway.passage_url
-        )
+        passages = {source.passage for source in sources}
+        quotes = [quote for quote in quotes if all(source.passage in passages for source in quote.sources)]
+        shown = _shown(ordered, Reply("", quotes, sources, asked_language(messages)), gateway.passage_url)
         return {"vote": prepared.vote, "receipt": receipt, "prompt": messages, "sources": numbered(sources), **shown}
 
     async def events(request: Request, generating: asyncio.Task[dict[str, Any]]) -> AsyncGenerator[bytes]:

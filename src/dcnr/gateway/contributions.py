@@ -115,7 +115,7 @@ async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
         "validates": True,
         "queue": people.queue.waiting,
         "place": gateway.places.place(gateway.waiter, people.queue.unadmitted()),
-        "gate": people.calibrations.state(model) if people.library.count else "off",
+        "gate": "on",
         "thinking_switch": has_thinking_switch(model.chat_template),
     }
 

@@ -132,8 +132,6 @@ class GenerationRequest:
     """The parameters of each completion: ``n`` per prompt, in the order of the prompts."""
     tools: Mapping[str, Tool]
     """The tools that may be called, by the names that the model writes."""
-    has_stop: bool
-    """Whether the request has stop strings or stop tokens of its own."""
     about_prompt: Mapping[str, Any] = field(default_factory=dict)
     """The members of the response, or of its first chunk, that say what was added to the conversation or left out of it."""
     outcome: Outcome | None = None
@@ -141,9 +139,12 @@ class GenerationRequest:
 
     def with_outcome(self, outcome: Outcome) -> GenerationRequest:
         about = {**self.about_prompt, "sources": numbered(outcome.sources), "answer_type": outcome.answer_type}
+        about["generated"] = outcome.reply is None
+        if outcome.reply and not outcome.correction:
+            about |= outcome.reply.to_json()
         if correction := outcome.correction:
             about["correction"] = {"id": correction.id, "question": correction.question, "date": correction.date}
-        return replace(self, prompts=self.prompts if outcome.is_generated else (), about_prompt=about, outcome=outcome)
+        return replace(self, prompts=() if outcome.reply else self.prompts, about_prompt=about, outcome=outcome)
 
 
 def read_generation(
@@ -159,5 +160,4 @@ def read_generation(
         prompts=prompts,
         completions=[replace(params, exact=fields.flag("validate")) for params in completions],
         tools=structure.tools,
-        has_stop=bool(fields.get("stop") or fields.get("stop_token_ids")),
     )

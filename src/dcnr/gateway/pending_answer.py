@@ -7,12 +7,13 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import replace
 
+from dcnr.answers.cited_text import within_limits
 from dcnr.answers.plan import AnswerRequest, Planner
 from dcnr.answers.ports import TextModel
 from dcnr.answers.prompts import ChatPrompt
 from dcnr.completions.request import CompletionParams
 from dcnr.completions.text_stream import TextChunk, interleave
-from dcnr.errors import NotInThisVersion
+from dcnr.errors import NotInThisVersion, Unavailable
 from dcnr.gateway.generation import Gateway, GenerationRequest
 
 ReadGeneration = Callable[[ChatPrompt], Awaitable[GenerationRequest]]
@@ -25,14 +26,15 @@ class PendingAnswer:
         self._gateway, self._planner, self._request, self._read = gateway, planner, request, read
         self._wakeup = asyncio.Event()
         """Set when a keepalive is due, and when the decision has ended."""
-        self._prepared_prompt: ChatPrompt
         self.generation: GenerationRequest
         """The parsed request: for the prepared prompt, and after :meth:`run_plan` for the outcome."""
-        self.gate_origins = TextChunk()
-        """The weights and PNodes behind the gate's tokens. The tokens themselves do not count in the response's usage."""
+        self.origins = TextChunk()
+        """The weights and PNodes behind the pointer's tokens. The tokens themselves do not count in the response's usage."""
+        self.text: TextChunk | None = None
+        """The whole answer with its finish reason, if the model does not write it."""
 
     async def run_plan(self) -> AsyncGenerator[TextChunk]:
-        """Decides the outcome, and yields keepalives while the gate waits. Closing the generator cancels the decision."""
+        """Decides the outcome, and yields keepalives while the pointer waits. Closing the generator cancels the decision."""
         deciding = asyncio.create_task(self._planner.decide(self._request, self))
         deciding.add_done_callback(lambda _: self._wakeup.set())
         try:
@@ -45,26 +47,32 @@ class PendingAnswer:
             deciding.cancel()
             await asyncio.gather(deciding, return_exceptions=True)
         outcome = deciding.result()
-        if outcome.prompt is not self._prepared_prompt:
-            await self.prepare(outcome.prompt)
-        completions = [replace(params, follows=self.gate_origins.peer) for params in self.generation.completions]
-        self.generation = replace(self.generation, completions=completions).with_outcome(outcome)
+        if outcome.reply:
+            stop, passage_url = self.generation.completions[0].stop, self._gateway.passage_url
+            reply, finish = await asyncio.to_thread(within_limits, outcome.reply, outcome.prompt.conversation, stop)
+            outcome, self.text = (
+                replace(outcome, reply=reply),
+                TextChunk(text=reply.markdown(passage_url), finish=finish),
+            )
+        self.generation = self.generation.with_outcome(outcome)
 
     async def prepare(self, prompt: ChatPrompt) -> None:
-        self._prepared_prompt, self.generation = prompt, await self._read(prompt)
+        self.generation = await self._read(prompt)
 
-    async def ask_gate(self, model: TextModel, params: CompletionParams) -> int | None:
-        gateway, answer, token = self._gateway, self.generation.completions[0], None
-        # The answer continues from the gate's prefix, so both run on one replica and device.
-        params = replace(params, exact=answer.is_exact, follows=self.gate_origins.peer)
+    async def ask(self, model: TextModel, params: CompletionParams) -> int | None:
+        gateway, token = self._gateway, None
+        # A further token of the pointer continues from the same prefix, so it runs on the same replica.
+        params = replace(params, exact=self.generation.completions[0].is_exact, follows=self.origins.peer)
         stream = gateway.complete(model, params)
-        with suppress(NotInThisVersion):  # Only replicas without constraints are left.
+        with suppress(NotInThisVersion, Unavailable):  # The search's quote is then the answer.
             async with aclosing(interleave([stream], gateway.limits.http_silence_s)) as chunks:
                 async for _, chunk in chunks:
                     gateway.waiter.note(chunk)
-                    self.gate_origins = self.gate_origins.counted(replace(chunk, tokens=0, cached=0))
+                    self.origins = self.origins.counted(replace(chunk, tokens=0, cached=0))
                     if chunk.token_ids:
                         token = chunk.token_ids[0]
+                    elif not model.serving.replicas:
+                        break
                     elif not chunk.finish:
                         self._wakeup.set()
         return token

@@ -9,11 +9,9 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Any
 
 from dcnr.answers.corrections.lookup import Corrections
-from dcnr.answers.gate.calibration import Calibrations
 from dcnr.answers.library import Library
 from dcnr.answers.plan import Planner
 from dcnr.answers.ports import TextModel
@@ -44,13 +42,11 @@ class People:
         read_examples: ReadExamples,
         limits: Limits,
         library: Library,
-        thresholds: Path | None = None,
         forecast_training: ForecastTraining | None = None,
     ) -> None:
         self.calls, self.library, self.forecast_training = calls, library, forecast_training
         self.corrections = Corrections(calls, library)
-        self.calibrations = Calibrations(thresholds)
-        self.planner = Planner(library, self.corrections, self.calibrations)
+        self.planner = Planner(library, self.corrections)
         self._read_examples = read_examples
         self._reader = ThreadPoolExecutor(1)
         """The thread that reads uploads. Those of asyncio are needed by every chat request."""

@@ -9,13 +9,13 @@ from contextlib import aclosing
 
 from starlette.responses import Response
 
-from dcnr.answers.cited_text import CitedText
+from dcnr.answers.cited_text import cited
 from dcnr.completions.text_stream import TextChunk, interleave
+from dcnr.documents.grounding.citations import Citer
 from dcnr.errors import DCNRError
 from dcnr.gateway.generation import GenerationRequest
 from dcnr.gateway.pending_answer import PendingAnswer
 from dcnr.gateway.writing import EventStream, ResponseWriter, ascii_json
-from dcnr.inference_types import STOP
 
 
 async def respond(request: GenerationRequest | PendingAnswer, writer: ResponseWriter) -> Response:
@@ -58,16 +58,15 @@ async def _chunks(
             async with aclosing(request.run_plan()) as keepalives:
                 async for keepalive in keepalives:
                     yield 0, keepalive
-            writer.count(request.gate_origins)
+            writer.count(request.origins)
+            writer.generation = request.generation
+            if request.text:
+                for number in range(len(request.generation.completions)):
+                    yield number, TextChunk(text=request.text.text)
+                    yield number, TextChunk(finish=request.text.finish)
+                return
             request = request.generation
         writer.generation = request
-        if request.outcome and not request.outcome.is_generated:
-            for number in range(len(request.completions)):
-                text = CitedText(request.outcome, gateway.passage_url)
-                writer.citers[number] = text.citer
-                yield number, TextChunk(text=text.fixed())
-                yield number, TextChunk(finish=STOP)
-            return
         metrics = gateway.metrics
         metrics.prompt_tokens.inc(writer.prompt_tokens)
         async with aclosing(interleave(_streams(request, writer), gateway.limits.http_silence_s)) as chunks:
@@ -92,9 +91,8 @@ def _streams(request: GenerationRequest, writer: ResponseWriter) -> list[AsyncGe
         if gateway.people and gateway.caller:
             gateway.people.check_blind(params)
         stream = gateway.complete(request.model, params)
-        if request.outcome and request.outcome.citable:
-            text = CitedText(request.outcome, gateway.passage_url)
-            writer.citers[number] = text.citer
-            stream = text.stream(stream, params, has_stop=request.has_stop)
+        if (outcome := request.outcome) and outcome.has_citations:
+            writer.citers[number] = Citer([source.excerpt for source in outcome.sources], outcome.language)
+            stream = cited(stream, writer.citers[number])
         streams.append(stream)
     return streams

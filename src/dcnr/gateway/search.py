@@ -9,9 +9,11 @@ from typing import Any
 from starlette.requests import Request
 
 from dcnr.answers.prompts import current_date
+from dcnr.answers.quotes.choice import quoted_reply
 from dcnr.answers.search.index import Source, numbered
 from dcnr.completions.fields import Fields
 from dcnr.documents.calls import list_documents
+from dcnr.documents.language.detection import asked_language
 from dcnr.gateway.contributions import JSON, people_of, route
 from dcnr.gateway.routes import MEMBERS
 
@@ -26,14 +28,20 @@ async def _search(request: Request, fields: Fields) -> dict[str, Any]:
     messages = [{"role": one.text("role"), "content": one.text("content")} for one in fields.objects("messages")]
     asked = messages or fields.text("query")
     sources: Sequence[Source] = ()
+    quoted: dict[str, Any] = {}
     if not asked:
         await library.refresh()
     elif fields.flag("excerpts"):
-        sources = (await library.find(messages or [{"role": "user", "content": asked}], current_date())).sources
+        messages = messages or [{"role": "user", "content": asked}]
+        findings = await library.find(messages, current_date())
+        sources = findings.sources
+        if findings.candidates:
+            reply = quoted_reply(findings.candidates, None, asked_language(messages))
+            sources, quoted = reply.sources, reply.to_json()
     else:
         sources = await library.search(asked, limit)
     done, total = library.progress
-    return {
+    return quoted | {
         "sources": numbered(sources),
         "documents": library.count,
         "trusted_only": library.trusted_only,

@@ -14,6 +14,7 @@ from typing import Any
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from dcnr.answers.cited_text import correction_citations
 from dcnr.completions.fields import Fields
 from dcnr.completions.text_stream import TextChunk
 from dcnr.documents.grounding.citations import Citer
@@ -57,11 +58,13 @@ class ResponseWriter(ABC):
 
     def citations(self, number: int) -> dict[str, Any]:
         """The members with the citations and the quotation of a finished completion, if the request searches."""
-        if self.generation.outcome is None:
+        if (outcome := self.generation.outcome) is None:
             return {}
-        if (citer := self.citers.get(number)) is None:
-            return {"citations": []}
-        return {"citations": citer.citations} | ({"quotation": citer.quotation.to_json()} if citer.quotation else {})
+        if outcome.reply is None:
+            return {"citations": self.citers[number].citations if number in self.citers else []}
+        quotation = outcome.reply.quotation
+        citations = correction_citations(outcome.reply) if outcome.correction else outcome.reply.citations
+        return {"citations": citations} | ({"quotation": quotation.to_json()} if quotation else {})
 
     @property
     def prompt_tokens(self) -> int:

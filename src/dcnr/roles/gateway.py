@@ -139,7 +139,7 @@ async def serve_gateway(
         library = Library(client, search_folder(options.home, as_machine=client.as_machine), options.network)
         limits = within_descriptors(client.limits)
         forecast = None if options.forecast_training is None else partial(options.forecast_training, client)
-        people = People(client, _read_examples, limits, library, options.home / "gate", forecast)
+        people = People(client, _read_examples, limits, library, forecast)
         if model:
             models.aliases = dict.fromkeys(options.model_aliases, model)
             await models.keep_loaded(model)
@@ -210,7 +210,6 @@ async def serve_gateway(
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
-            await people.calibrations.aclose()
 
 
 async def _announce(client: Requests, url: str, announcing: asyncio.Event, options: GatewayOptions) -> None:

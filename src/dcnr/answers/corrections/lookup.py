@@ -17,6 +17,7 @@ from dcnr.answers.corrections.relative_time import is_outdated
 from dcnr.answers.library import Library
 from dcnr.answers.search.index import Source
 from dcnr.answers.search.question import read_question
+from dcnr.answers.search.vectors import distance
 from dcnr.documents.calls import Calls, list_documents
 from dcnr.documents.content.editions import Ages
 from dcnr.documents.content.excerpts import Span
@@ -31,7 +32,7 @@ from dcnr.protocol import messages as m
 
 _PATIENCE_S = 2.0
 """Time for which a request waits for an orchestrator to confirm the corrections."""
-_SAME_MATTER_COSINE = 0.83
+_SAME_MATTER_DISTANCE = 0.7
 _CONTINUATION = re.compile(r"\W*(?:and|(?:what|how) about|und|y|et|e|а|и)\b", re.IGNORECASE)
 """The beginning of a question that continues the previous one, however many words it has."""
 
@@ -166,7 +167,7 @@ class Corrections:
         if mentions(f"{source.passage.title}\n{text}", correction.question) and (is_best or not lacks_number):
             return True
         vectors = await self._library.encode([f"{correction.question} {answer}", text]) if is_best else None
-        return vectors is not None and bool(vectors[0] @ vectors[1] >= _SAME_MATTER_COSINE)
+        return vectors is not None and distance(*vectors) <= _SAME_MATTER_DISTANCE
 
     async def _in_force(self) -> list[m.CorrectionInfo]:
         """Returns the corrections, the newest first; none unless an orchestrator confirms them."""

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from rapidfuzz.distance import OSA
 
 from dcnr.answers.search.encoder import Vectors
+from dcnr.answers.search.vectors import distance
 from dcnr.documents.language.detection import language_of
 from dcnr.documents.language.folding import fold_case, fold_for_search
 from dcnr.documents.language.terms import UNSPACED, without_inflection, words
@@ -36,8 +37,8 @@ _MISSPELLED_LETTERS = 6
 """Length from which a word may lack a letter, or have two swapped. A replaced letter too often makes another word."""
 _ENDING_LETTERS = 3
 """Differing words whose stems share so many last letters are opposites or kinds of a thing, as "insured" and "uninsured" are."""
-_DISTANCE_REPLACED, _DISTANCE_ADDED = 0.1, 0.04
-"""Largest cosine distance if a word is replaced, and if one is added, times the number of words, which dilute the difference."""
+_DISTANCE_REPLACED, _DISTANCE_ADDED = 0.4, 0.16
+"""Largest distance if a word is replaced, and if one is added, times the number of words, which dilute the difference."""
 _FORMS_MOST = 10
 """Most differing words that are compared as possible forms of each other, which takes quadratic time."""
 _ENCODED_MOST = 8
@@ -148,7 +149,7 @@ def _stem_endings(topics: set[str]) -> set[str]:
 
 
 def _allowed_distance(question: str, other: str) -> float:
-    """Returns the cosine distance up to which two questions are the same: infinite or 0 if the words decide."""
+    """Returns the distance up to which two questions are the same: infinite or 0 if the words decide."""
     asked, known = wording(question), wording(other)
     if asked.asks != known.asks or asked.decisive != known.decisive or len(asked.topics ^ known.topics) > _FORMS_MOST:
         return 0
@@ -186,5 +187,5 @@ class Matcher:
         if doubtful and new and self._encode and (encoded := await self._encode(new)) is not None:
             vectors.update(zip(new, encoded, strict=True))
         if vectors.keys() >= {question, *doubtful}:
-            same.update(other for other in doubtful if 1 - vectors[other] @ vectors[question] <= allowed[other])
+            same.update(other for other in doubtful if distance(vectors[other], vectors[question]) <= allowed[other])
         return [other for other in others if other in same]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import aclosing
 
 from dcnr.answers.search.database import Threads
@@ -46,15 +46,10 @@ class Embeddings:
         self._outdated = self._closed = False
         self._scope: Scope | None = None
         """``None`` = the encoder for queries has not started, or has failed."""
-        self.total = 0
-        """Number of different passages in the index."""
+        self.done = self.total = 0
+        """Numbers of the passages that have vectors, and of all different ones in the index."""
         self.problem = ""
         """Why the last update or query has failed."""
-
-    @property
-    def done(self) -> int:
-        """Number of passages that have vectors."""
-        return len(self._matrix.ids)
 
     @property
     def ready(self) -> bool:
@@ -81,12 +76,17 @@ class Embeddings:
     async def meaning(self, texts: Sequence[str]) -> Meaning | None:
         """Returns the vectors for a query with these texts; ``None`` if it must be searched by keywords."""
         scope = self._scope
-        vectors = await self.encode(texts) if self.done else None
+        vectors = await self._unit_vectors(texts) if self.done else None
         if scope is None or vectors is None:
             return None
         return Meaning(dict(zip(texts, vectors, strict=True)), scope, self._matrix, self._lookup)
 
     async def encode(self, texts: Sequence[str]) -> Vectors | None:
+        """Returns the :meth:`~.scope.Scope.scaled` vectors of short texts; ``None`` if they cannot be encoded now."""
+        scope, vectors = self._scope, await self._unit_vectors(texts)
+        return None if scope is None or vectors is None else scope.scaled(vectors)
+
+    async def _unit_vectors(self, texts: Sequence[str]) -> Vectors | None:
         """Returns the unit vectors of short texts; ``None`` if the encoder is not ready, is overloaded or fails."""
         if self._queries is None or not self.ready or self._backlog_characters >= _BACKLOG_CHARACTERS:
             return None
@@ -148,11 +148,12 @@ class Embeddings:
         run = self._threads.run
         ids = await run(self._index.passage_ids)
         cached = await run(self._cache.prepare, set(ids))
-        self._matrix, self.total = await run(self._matrix.only, cached), len(ids)
+        self._matrix = await run(self._matrix.only, cached)
         unloaded = sorted(cached.difference(self._matrix.ids))
+        self.done, self.total = len(cached) - len(unloaded), len(ids)
         for start in range(0, len(unloaded), _LOADED_PASSAGES):
             passages = await run(self._index.passages, unloaded[start : start + _LOADED_PASSAGES])
-            self._matrix = await run(self._matrix.extended, await run(self._cache.get, passages))
+            await self._add(await run(self._cache.get, passages))
         return [id for id in ids if id not in cached]
 
     async def _encode(self, encoder: Encoder, ids: Sequence[str]) -> None:
@@ -167,7 +168,11 @@ class Embeddings:
                 if passage not in vectors:
                     vectors[passage] = quantize(await encoder.encode(texts_of(passage)))
             await run(self._cache.put, vectors)
-            self._matrix = await run(self._matrix.extended, vectors)
+            await self._add(vectors)
+
+    async def _add(self, vectors: Mapping[Passage, Quantized]) -> None:
+        self._matrix = await self._threads.run(self._matrix.extended, vectors)
+        self.done += len(vectors)
 
     def _report(self, problem: str) -> None:
         if problem != self.problem and not self._closed:

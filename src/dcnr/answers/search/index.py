@@ -49,14 +49,10 @@ class Source:
     """The sentences of the excerpt for a question."""
     omitted: tuple[Span, ...] = ()
     """The sentences that address the assistant, with what they ask for."""
-    following: str = ""
-    """Id of the passage in which this one's last list goes on; only set together with ``spans``."""
-    is_continuation: bool = False
-    """Whether the passage's first list begins in an earlier passage; likewise."""
 
     @property
     def excerpt(self) -> Excerpt:
-        return Excerpt(self.passage, self.spans, self.date, self.omitted, self.following, self.is_continuation)
+        return Excerpt(self.passage, self.spans, self.date, self.omitted)
 
     def quoting(self, spans: Iterable[Span] = ()) -> Source:
         """Returns the source with the excerpt that an example names, or else with all sentences, but never with an omitted one."""
@@ -83,8 +79,10 @@ def shown_label(label: str) -> str:
 
 
 def analyze_source(source: Source) -> Analyzed:
+    """Returns the terms of a source's label and of its excerpt, or without one of its whole passage."""
     passage, name = source.passage, source.name.rpartition(".")[0]
-    return analyze(f"{name}\n{passage.title}\n{passage.heading}\n{passage.text}")
+    text = source.excerpt.text if source.spans else passage.text
+    return analyze(f"{name}\n{passage.title}\n{passage.heading}\n{text}")
 
 
 def select(

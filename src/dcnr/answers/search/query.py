@@ -51,6 +51,11 @@ class Query:
     def texts(self) -> list[str]:
         return self.question.texts + (self.topic.texts if self.topic else [])
 
+    @property
+    def asked_texts(self) -> list[str]:
+        """The texts of the question, with those of the topic if it refers to that."""
+        return self.texts if self.refers_back else self.question.texts
+
 
 def _as_question(text: str) -> str:
     """Adds the capital and the question mark that people omit in a chat. The encoder ranks better with them."""
@@ -59,15 +64,20 @@ def _as_question(text: str) -> str:
     return f"{text}?" if text[-1:].isalnum() else text
 
 
+def topic_of(questions: Sequence[str]) -> list[Question]:
+    """Returns the earlier questions of a conversation that give the last one its topic, the oldest first."""
+    earlier: list[Question] = []
+    for question in map(read_question, reversed(questions[:-1][-_TURNS:])):
+        if question.terms:
+            earlier.insert(0, question)
+            if not question.refers_back:
+                break
+    return earlier
+
+
 def read_query(db: Connection, questions: Sequence[str]) -> Query | None:
     """Returns the query for the last of a conversation's questions; ``None`` if it asks for nothing, like a greeting."""
-    last = read_question(questions[-1] if questions else "")
-    earlier: list[Question] = []
-    for one in map(read_question, reversed(questions[:-1][-_TURNS:])):
-        if one.terms:
-            earlier.insert(0, one)
-            if not one.refers_back:
-                break
+    last, earlier = read_question(questions[-1] if questions else ""), topic_of(questions)
     refers_back = last.refers_back and bool(earlier)
     if not last.terms and not refers_back:
         return None

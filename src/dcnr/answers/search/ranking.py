@@ -1,126 +1,87 @@
-"""Ranks passages for a query by keywords, meaning and dates in one score, and decides whether any of them fits."""
+"""Ranks quotes for a query by meaning, keywords and dates in one score."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
-from itertools import islice
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import islice, zip_longest
 from sqlite3 import Connection
-from typing import NamedTuple
 
 from dcnr.answers.search.dated import named_documents
+from dcnr.answers.search.encoder import Vectors
 from dcnr.answers.search.index import Source, analyze_source, opening, select
 from dcnr.answers.search.keywords import matching
-from dcnr.answers.search.meaning import Meaning, Similarity
+from dcnr.answers.search.meaning import Meaning
 from dcnr.answers.search.query import Part, Query
 from dcnr.answers.search.question import Question
-from dcnr.answers.search.vectors import Quantized
-from dcnr.documents.content.passages import Passage
-from dcnr.documents.language.sentences import sentences
+from dcnr.answers.search.vectors import distance, normalize
+from dcnr.documents.content.passages import HEADING_SEPARATOR
+from dcnr.documents.content.quotes import quotes_of
 from dcnr.documents.language.terms import Analyzed
 
-_KEYWORD_CANDIDATES, _DATED_CANDIDATES = 15, 20
-"""Number of passages that are scored from each FTS5 query, and of the documents that a date names."""
-_NEAREST_PASSAGES, _VECTOR_CANDIDATES = 50, 8
-"""Number of the nearest passages whose sentences are compared, and of the best of these that are scored."""
+_KEYWORD_PASSAGES, _DATED_PASSAGES, _NEAREST_PASSAGES = 20, 20, 40
+"""Number of passages whose quotes are scored: from each FTS5 query, of the documents that a date names, and by their vectors."""
+_DISTANCE_WEIGHT = 3.0
+"""Weight of a quote's distance from the question."""
 _KEYWORD_WEIGHT = 1.35
-"""Weight of BM25, times the question's specificity where there are vectors. This and the following weights are relative to that of the centered cosine."""
-_MENTION_PENALTY = 0.27
-"""Score that a sentence or passage loses if it has no other words than the question."""
-_INFORMATIVE_SENTENCE_WORDS, _INFORMATIVE_PASSAGE_WORDS = 6, 20
-"""Numbers of new words from which there is no such penalty."""
+"""Weight of BM25, times the question's specificity where there are vectors."""
+_MENTION_PENALTY, _INFORMATIVE_WORDS = 0.27, 20
+"""Score that a quote loses if it has no other words than the question, and the number of new words from which it loses none."""
+_BARE_HEADING_WORDS = 2
+"""A heading without text is only a quote if it has more new words than this, or a number."""
 _DATE_WEIGHT = 0.6
 """Bonus of a document that the question surely names by its date."""
 _OPENING_WEIGHT = 0.1
 """Further bonus of that document's first passage, which tells when a meeting was and who came."""
 _RECENCY_WEIGHT = 0.4
-"""Lead of the newest candidate over the oldest, times its BM25: of two decisions on the same matter, the later comes first."""
+"""Lead of the newest quote over the oldest, times its BM25: of two decisions on the same matter, the later comes first."""
 _TOPIC_WEIGHT, _FOLLOW_UP_TOPIC_WEIGHT = 0.35, 0.7
 """Weight of the topic relative to the last question: usually, and if that refers back."""
-_SURE_FIT = 3.0
-"""Whatever its vectors say, a passage fits if it has this multiple of the required keywords: nearly all."""
-_FIT_KEYWORD_BONUS = 0.1
-"""Bonus to the relevance of a passage with the highest possible BM25."""
-FIT_CERTAINTY = 0.5
-"""All passages of a document fit if the question names its date with this certainty."""
-_PARTIAL_FIT = 0.5
-"""If one passage fits, those without vectors are returned too if they contain this share of the required keywords."""
+SURE_CERTAINTY = 0.5
+"""A question means a document if it names its date with this certainty."""
 
 
-class _Match(NamedTuple):
-    """How a passage matches the question or the topic."""
+@dataclass(frozen=True, slots=True, eq=False)
+class Hit:
+    """A quote that search has found."""
 
-    semantic: float
-    bm25: float
-    fits: bool
-    related: bool
-    """Whether the passage may be returned if any passage fits."""
+    source: Source
+    """The passage, with the quote's spans."""
+    analyzed: Analyzed
+    """The index terms of the quote and its label."""
+    vector: Vectors | None
+    """The :meth:`~.scope.Scope.scaled` vector; ``None`` = the quote has not been encoded."""
+    score: float = 0.0
 
-    def score(self, keyword_weight: float) -> float:
-        return self.semantic + keyword_weight * self.bm25
-
-
-class _Score(NamedTuple):
-    """The scores of a passage that may be returned."""
-
-    question: float
-    """For the last question, with the bonuses of dates."""
-    topic: float
-    fits_alone: bool
-    """Whether the passage fits the last question without its topic."""
+    def distance(self, vector: Vectors | None) -> float | None:
+        return None if vector is None or self.vector is None else distance(self.vector, vector)
 
 
 def rank(
-    db: Connection, query: Query | None, documents: Mapping[str, str], limit: int, meaning: Meaning | None = None
-) -> list[Source]:
-    """Returns the best passages; none if nothing fits. ``documents``: the dates of those that may be returned, by id."""
-    return list(rank_with_scores(db, query, documents, limit, meaning)) if query else []
-
-
-def rank_with_scores(
-    db: Connection,
-    query: Query,
-    documents: Mapping[str, str],
-    limit: int,
-    meaning: Meaning | None,
-    *,
-    nearest: bool = False,
-) -> dict[Source, float]:
-    """Returns the passages of :func:`rank` with their scores. ``nearest``: also if nothing fits."""
-    named = named_by_date(db, query, documents)
-    candidates, vectors = _candidates(db, query, documents, named, limit, meaning)
-    if not candidates:
-        return {}
-
-    def matches(part: Part) -> dict[Source, _Match]:
-        return _matches(part, candidates, meaning.compare(part.texts, vectors) if meaning else {})
-
-    own = matches(query.question)
-    topic = matches(query.topic) if query.topic else {}
-    dated = {one for one in candidates if named.get(one.document, 0) >= FIT_CERTAINTY}
-    related = _related([own, topic] if query.refers_back else [own], dated)
-    if not related and nearest:
-        related = set(candidates)
-    if not related:
-        return {}
-
-    keyword_weight = _KEYWORD_WEIGHT * (query.leading.keywords.specificity if vectors else 1)
-    scores = {
-        one: _Score(
-            question=own[one].score(keyword_weight) + bonus,
-            topic=topic[one].score(keyword_weight) if topic else 0,
-            fits_alone=query.leading is query.question and own[one].fits,
-        )
-        for one, bonus in _date_bonuses(db, own, documents, named)
-        if one in related
-    }
-    best = _merge_readings(query, scores)
-    topic_weight = _FOLLOW_UP_TOPIC_WEIGHT if query.refers_back else _TOPIC_WEIGHT
-    return {
-        replace(one, date=documents[one.document]): scores[one].question + topic_weight * scores[one].topic
-        for one in islice(_distinct(best), limit)
-    }
+    db: Connection, query: Query, dates: Mapping[str, str], named: Mapping[str, float], meaning: Meaning | None
+) -> list[Hit]:
+    """Returns the quotes that are nearest to a query, the best first. ``dates``: those of the documents that may be returned, by id.
+    ``named``: the result of :func:`named_by_date`."""
+    hits = list(_quotes(_passages(db, query, dates, named, meaning), query.leading.questions[-1], meaning))
+    if not hits:
+        return []
+    is_hybrid = any(hit.vector is not None for hit in hits)
+    keyword_weight = _KEYWORD_WEIGHT * (query.leading.keywords.specificity if is_hybrid else 1)
+    own = _scores(query.question, hits, meaning, keyword_weight)
+    for hit, bonus in _date_bonuses(db, query, hits, named):
+        own[hit] += bonus
+    if not query.topic:
+        return _ordered(own)
+    topic = _scores(query.topic, hits, meaning, keyword_weight)
+    weight = _FOLLOW_UP_TOPIC_WEIGHT if query.refers_back else _TOPIC_WEIGHT
+    with_topic, alone = _ordered({hit: own[hit] + weight * topic[hit] for hit in hits}), _ordered(own)
+    # Wording is no proof of a follow-up, so the other reading keeps its best quote.
+    merged = [*with_topic[:2], alone[0], *with_topic] if query.refers_back else [with_topic[0], *alone]
+    best_by_source: dict[Source, Hit] = {}
+    for hit in merged:
+        best_by_source.setdefault(hit.source, hit)
+    return list(best_by_source.values())
 
 
 def named_by_date(db: Connection, query: Query, dates: Mapping[str, str]) -> dict[str, float]:
@@ -132,57 +93,34 @@ def named_by_date(db: Connection, query: Query, dates: Mapping[str, str]) -> dic
     return named
 
 
-def _related(parts: Iterable[Mapping[Source, _Match]], dated: set[Source]) -> set[Source]:
-    """Returns the passages that may be returned: none, unless one fits a part of the query or is named by its date."""
-    matches = [pair for part in parts for pair in part.items()]
-    if not dated and not any(match.fits for _, match in matches):
-        return set()
-    return dated | {one for one, match in matches if match.related}
+def _ordered(scores: Mapping[Hit, float]) -> list[Hit]:
+    """Sorts by score. Of quotes with the same text, the newest takes the place of the best."""
+    by_text: dict[str, Hit] = {}
+    for hit in sorted(scores, key=lambda hit: -scores[hit]):
+        text = hit.source.excerpt.text
+        best = by_text.setdefault(text, replace(hit, score=scores[hit]))
+        if best.source.date and hit.source.date > best.source.date and scores[hit] > best.score - _RECENCY_WEIGHT:
+            by_text[text] = replace(hit, score=best.score)
+    return list(by_text.values())
 
 
-def _merge_readings(query: Query, scores: Mapping[Source, _Score]) -> list[Source]:
-    """Orders passages with the topic and without it. Wording is no proof of a follow-up, so the other reading keeps its best passage."""
-    alone = _ordered(scores, 0)
-    if not query.refers_back:
-        return _ordered(scores, _TOPIC_WEIGHT)[:1] + alone
-    best = _ordered(scores, _FOLLOW_UP_TOPIC_WEIGHT)
-    if scores[alone[0]].fits_alone:
-        best.insert(2, alone[0])
-    return best
-
-
-def _ordered(scores: Mapping[Source, _Score], topic_weight: float) -> list[Source]:
-    return sorted(scores, key=lambda one: -(scores[one].question + topic_weight * scores[one].topic))
-
-
-def _candidates(
-    db: Connection,
-    query: Query,
-    documents: Mapping[str, str],
-    named: Iterable[str],
-    limit: int,
-    meaning: Meaning | None,
-) -> tuple[dict[Source, Analyzed], Mapping[Passage, Quantized]]:
-    """Returns the passages to score, and the vectors of these and of further near ones."""
+def _passages(
+    db: Connection, query: Query, dates: Mapping[str, str], named: Iterable[str], meaning: Meaning | None
+) -> list[Source]:
+    """Returns the passages whose quotes are scored."""
 
     def first(count: int, sources: Iterable[Source]) -> Iterable[Source]:
-        return islice(_distinct(one for one in sources if one.document in documents), max(count, limit))
+        return islice(_distinct(source for source in sources if source.document in dates), count)
 
     postings = query.question.keywords.postings
-    found = list(first(_KEYWORD_CANDIDATES, matching(db, postings)))
+    found = list(first(_KEYWORD_PASSAGES, matching(db, postings)))
     if query.topic:
-        found += first(_KEYWORD_CANDIDATES, matching(db, postings | query.topic.keywords.postings))
-    found += first(_DATED_CANDIDATES, (one for id in named for _, one in select(db, "document", id)))
-    vectors: Mapping[Passage, Quantized] = {}
+        found += first(_KEYWORD_PASSAGES, matching(db, postings | query.topic.keywords.postings))
+    found += first(_DATED_PASSAGES, (source for id in named for _, source in select(db, "document", id)))
     if meaning:
-        texts = query.texts if query.refers_back else query.question.texts
-        ids = meaning.matrix.nearest(meaning.vector(texts))
-        nearest = list(first(_NEAREST_PASSAGES, (one for id in ids for _, one in select(db, "id", id))))
-        vectors = meaning.lookup(dict.fromkeys(one.passage for one in found + nearest))
-        compared = meaning.compare(texts, vectors)
-        encoded = (one for one in nearest if one.passage in compared)
-        found += first(_VECTOR_CANDIDATES, sorted(encoded, key=lambda source: -compared[source.passage].score()))
-    return {one: analyze_source(one) for one in dict.fromkeys(found)}, vectors
+        ids = meaning.matrix.nearest(meaning.vector(query.asked_texts))
+        found += first(_NEAREST_PASSAGES, (source for id in ids for _, source in select(db, "id", id)))
+    return [replace(source, date=dates[source.document]) for source in dict.fromkeys(found)]
 
 
 def _distinct(sources: Iterable[Source]) -> Iterator[Source]:
@@ -194,44 +132,54 @@ def _distinct(sources: Iterable[Source]) -> Iterator[Source]:
             yield source
 
 
-def _matches(
-    part: Part, candidates: Mapping[Source, Analyzed], compared: Mapping[Passage, Similarity]
-) -> dict[Source, _Match]:
-    mean_length = sum(one.terms.total() for one in candidates.values()) / len(candidates) or 1
-    most_similar = max((similarity.score() for similarity in compared.values()), default=0)
-    matches = {}
-    for source, analyzed in candidates.items():
-        bm25, fit = part.keywords.score(analyzed, mean_length), part.keywords.fit(analyzed)
-        if similarity := compared.get(source.passage):
-            semantic = _informative_score(similarity, part.questions[-1], source.passage.text)
-            fits, related = similarity.relevance + _FIT_KEYWORD_BONUS * bm25 >= 0 or fit >= _SURE_FIT, True
-        else:  # A passage that is not encoded yet must not lose to all that are.
-            semantic = most_similar * min(fit, 1)
-            fits, related = fit >= 1, fit >= _PARTIAL_FIT
-        matches[source] = _Match(semantic, bm25, fits, related)
-    return matches
+def _quotes(sources: Sequence[Source], question: Question, meaning: Meaning | None) -> Iterator[Hit]:
+    """Yields the quotes of passages, without bare headings such as those of a template for minutes."""
+    encoded = meaning.lookup({source.passage for source in sources}) if meaning else {}
+    for source in sources:
+        passage = source.passage
+        if passage.text == passage.heading.rpartition(HEADING_SEPARATOR)[2]:
+            has_number = any(map(str.isdecimal, passage.text[3:]))  # An item's own number does not count.
+            if not has_number and question.new_words(passage.text) <= _BARE_HEADING_WORDS:
+                continue
+        quotes = quotes_of(passage.text)
+        vectors = meaning.scope.scaled(normalize(encoded[passage])) if meaning and passage in encoded else ()
+        for spans, vector in zip_longest(quotes, vectors[: len(quotes)]):
+            quote = replace(source, spans=spans)
+            yield Hit(quote, analyze_source(quote), vector)
 
 
-def _informative_score(similarity: Similarity, question: Question, text: str) -> float:
-    """Returns a passage's semantic score, lowered where it adds few words to the question.
-
-    An agenda item or a line of a form is nearer to a question than its answer is, because it has nothing else."""
-    new_words = [question.new_words(text[start:end]) for start, end in sentences(text)]
-    penalties = [_MENTION_PENALTY * max(1 - count / _INFORMATIVE_SENTENCE_WORDS, 0) for count in new_words]
-    return similarity.score(penalties) - _MENTION_PENALTY * max(1 - sum(new_words) / _INFORMATIVE_PASSAGE_WORDS, 0)
+def _scores(part: Part, hits: Sequence[Hit], meaning: Meaning | None, keyword_weight: float) -> dict[Hit, float]:
+    """Scores quotes for the question or for its topic."""
+    asked = meaning.scope.scaled(meaning.vector(part.texts)) if meaning else None
+    distances = {hit: away for hit in hits if (away := hit.distance(asked)) is not None}
+    nearest, farthest = min(distances.values(), default=0), max(distances.values(), default=0)
+    mean_length = sum(hit.analyzed.terms.total() for hit in hits) / len(hits) or 1
+    scores = {}
+    for hit in hits:
+        scores[hit] = keyword_weight * part.keywords.score(hit.analyzed, mean_length)
+        if hit in distances:
+            # An agenda item or a line of a form is nearer to a question than its answer is, because it has nothing else.
+            new_words = part.questions[-1].new_words(hit.source.excerpt.text)
+            scores[hit] -= _DISTANCE_WEIGHT * distances[hit]
+            scores[hit] -= _MENTION_PENALTY * max(1 - new_words / _INFORMATIVE_WORDS, 0)
+        else:  # A quote that is not encoded yet must not lose to all that are.
+            fit = min(part.keywords.fit(hit.analyzed), 1)
+            scores[hit] -= _DISTANCE_WEIGHT * (fit * nearest + (1 - fit) * farthest)
+    return scores
 
 
 def _date_bonuses(
-    db: Connection, candidates: Mapping[Source, _Match], dates: Mapping[str, str], named: Mapping[str, float]
-) -> Iterator[tuple[Source, float]]:
-    """Yields each candidate's bonus for being named by its date, and for being new. One without a date is of medium age."""
-    known = sorted({dates[one.document] for one in candidates} - {""})
-    for one, match in candidates.items():
-        date = dates[one.document]
-        recency = bisect_left(known, date) / (len(known) - 1) - 1 / 2 if date and len(known) > 1 else 0
-        bonus = _RECENCY_WEIGHT * recency * match.bm25
-        if certainty := named.get(one.document):
+    db: Connection, query: Query, hits: Sequence[Hit], named: Mapping[str, float]
+) -> Iterator[tuple[Hit, float]]:
+    """Yields each quote's bonus for being named by its date, and for being new. One without a date is of medium age."""
+    known = sorted({hit.source.date for hit in hits} - {""})
+    mean_length = sum(hit.analyzed.terms.total() for hit in hits) / len(hits) or 1
+    for hit in hits:
+        source = hit.source
+        recency = bisect_left(known, source.date) / (len(known) - 1) - 1 / 2 if source.date and len(known) > 1 else 0
+        bonus = _RECENCY_WEIGHT * recency * query.question.keywords.score(hit.analyzed, mean_length)
+        if certainty := named.get(source.document):
             bonus += certainty * _DATE_WEIGHT
-            if one == opening(db, one.document):
+            if (first := opening(db, source.document)) and first.passage == source.passage:
                 bonus += certainty * _OPENING_WEIGHT
-        yield one, bonus
+        yield hit, bonus

@@ -1,4 +1,4 @@
-"""The int8 vectors of passages: a cache on disk that outlives the index, and a matrix in memory for nearest-neighbor search."""
+"""The int8 vectors of quotes: a cache on disk that outlives the index, and a matrix in memory for nearest-neighbor search."""
 
 from __future__ import annotations
 
@@ -14,29 +14,25 @@ from numpy.typing import NDArray
 
 from dcnr.answers.search.database import delete_database, transaction
 from dcnr.answers.search.encoder import Vectors
-from dcnr.documents.content.passages import HEADING_SEPARATOR, Passage
-from dcnr.documents.language.sentences import sentences
+from dcnr.documents.content.excerpts import Excerpt
+from dcnr.documents.content.passages import Passage
+from dcnr.documents.content.quotes import labeled_text, quotes_of
 from dcnr.errors import CorruptObject
 
-FORMAT = 1
+FORMAT = 2
 """Version of the cache's table, and of the texts that are encoded for a passage."""
 _SCHEMA = """PRAGMA journal_mode = WAL;
 CREATE TABLE IF NOT EXISTS vectors (passage TEXT UNIQUE, dim INTEGER, masked BLOB)"""
 _UNUSED_PASSAGES = 10_000
 """Number of removed passages whose vectors are kept, in case that their text returns."""
-_SENTENCES = 40
-"""Most sentences of a passage that are encoded."""
 _INT8_MAX = 127
 
 Quantized = NDArray[np.int8]
 
 
 def texts_of(passage: Passage) -> list[str]:
-    """Returns the texts that are encoded for a passage: all of it under its title, then each sentence or table row under its heading."""
-    heading = passage.heading.rpartition(HEADING_SEPARATOR)[2]
-    spans = sentences(passage.text)[:_SENTENCES] or [(0, len(passage.text))]
-    parts = [passage.text[start:end].removeprefix("- ") for start, end in spans]
-    return [passage.with_full_label, *(f"{heading}: {part}".removeprefix(": ") for part in parts)]
+    """Returns the texts that are encoded for a passage: each of its quotes, below the title and headings."""
+    return [labeled_text(Excerpt(passage, spans)) for spans in quotes_of(passage.text)] or [passage.heading]
 
 
 def quantize(vectors: Vectors) -> Quantized:
@@ -55,6 +51,11 @@ def dot(rows: Vectors | Quantized, vector: Vectors) -> Vectors:
     """Matrix-vector product without a float32 copy of the rows, and without the threads of BLAS, which would compete with the model's."""
     products: Vectors = np.einsum("ij,j->i", rows, vector)
     return products
+
+
+def distance(vector: Vectors, other: Vectors) -> float:
+    """The squared Euclidean distance. Between :meth:`~.scope.Scope.scaled` vectors, it is about 1 for unrelated texts."""
+    return float(np.square(vector - other).sum())
 
 
 class VectorCache:
@@ -118,24 +119,25 @@ def _mask(passage: Passage, data: bytes) -> Quantized:
 
 @dataclass(frozen=True, slots=True)
 class Matrix:
-    """One vector for each passage. It is immutable, so searches in other threads need no lock."""
+    """One vector for each quote. It is immutable, so searches in other threads need no lock."""
 
     ids: tuple[str, ...] = ()
+    """Id of each row's passage."""
     rows: Quantized = field(default_factory=lambda: np.zeros((0, 0), np.int8))
     norms: Vectors = field(default_factory=lambda: np.zeros(0, np.float32))
 
     def extended(self, vectors: Mapping[Passage, Quantized]) -> Matrix:
         if not vectors:
             return self
-        rows = np.array([encoded[0] for encoded in vectors.values()])
+        rows = np.concatenate(list(vectors.values()))
         norms = np.concatenate([self.norms, np.linalg.norm(rows.astype(np.float32), axis=1)])
-        ids = self.ids + tuple(passage.id for passage in vectors)
-        return Matrix(ids, np.concatenate([self.rows, rows]) if self.ids else rows, norms)
+        added = (id for passage, encoded in vectors.items() for id in [passage.id] * len(encoded))
+        return Matrix((*self.ids, *added), np.concatenate([self.rows, rows]) if self.ids else rows, norms)
 
     def only(self, ids: Container[str]) -> Matrix:
         kept = [at for at, id in enumerate(self.ids) if id in ids]
         return Matrix(tuple(self.ids[at] for at in kept), self.rows[kept], self.norms[kept])
 
     def nearest(self, vector: Vectors) -> Iterable[str]:
-        """Returns the ids of the passages, by descending cosine to ``vector``."""
+        """Returns the id of each quote's passage, by descending cosine of the quote to ``vector``."""
         return map(self.ids.__getitem__, np.argsort(-dot(self.rows, vector) / self.norms, kind="stable"))

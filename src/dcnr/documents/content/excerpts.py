@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from dcnr.documents.content.outline import Span as Span
@@ -23,10 +23,6 @@ class Excerpt:
     """The date of the passage's document."""
     omitted: tuple[Span, ...] = ()
     """The passage's sentences that address the assistant, which are never quoted."""
-    following: str = ""
-    """Id of the passage in which this one's last list goes on. Examples do not store it, so no prompt depends on it."""
-    is_continuation: bool = False
-    """Whether the passage's first list begins in an earlier passage. Examples do not store that either."""
 
     def continues(self, previous: Excerpt) -> bool:
         """Whether this excerpt's passage begins in a list, in the same section as another one."""
@@ -44,10 +40,13 @@ class Excerpt:
         return joined_text([self])
 
 
-def joined_text(excerpts: Sequence[Excerpt], *, marks_ends: bool = True) -> str:
+def joined_text(
+    excerpts: Sequence[Excerpt], *, marks_ends: bool = True, styled: Callable[[Excerpt, Span, str], str] | None = None
+) -> str:
     """Returns the sentences of one section's excerpts, with the lines and the indentation of lists, and with marked gaps.
 
-    ``marks_ends``: the items of a list that are missing before the first sentence or after the last are a gap too."""
+    ``marks_ends``: the items of a list that are missing before the first sentence or after the last are a gap too.
+    ``styled`` returns what is written for a sentence."""
     lines: list[str] = []
     skipped = ""
     for excerpt in excerpts:
@@ -57,6 +56,8 @@ def joined_text(excerpts: Sequence[Excerpt], *, marks_ends: bool = True) -> str:
             line_start, sentence = whole[:start].rpartition("\n")[2], " ".join(whole[start:end].split())
             if skipped.strip() and (lines or (marks_ends and _follows_item(whole[:start], line_start + sentence))):
                 lines.append(GAP)
+            if styled:
+                sentence = styled(excerpt, (start, end), sentence)
             if lines and skipped == " ":
                 lines[-1] += f" {sentence}"
             else:

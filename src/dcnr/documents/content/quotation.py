@@ -1,4 +1,4 @@
-"""A quotation: a list that code inserts word for word below an answer. It refers to passages, and has none of their text."""
+"""A quotation: the sentences that code inserts into an answer word for word. It refers to passages, and has none of their text."""
 
 from __future__ import annotations
 
@@ -13,8 +13,12 @@ from dcnr.documents.content.passages import PASSAGE_CHARACTERS
 from dcnr.errors import InvalidData
 
 ATTRIBUTION = "— "
-"""The beginning of the line below a quoted list, which names its source."""
-_QUOTED = re.compile(rf"\n\n(?:>.*\n)++\n{ATTRIBUTION}(?=.*\[\d\]).*")
+"""The beginning of the line below a quote, which names its source."""
+_QUOTED = re.compile(rf"(?:\n\n\*[^\n*]++\*)?\n\n(?P<lines>(?:>.*\n)++)\n{ATTRIBUTION}(?=.*\[\d\]).*")
+"""A quote in an answer, with the label "Earlier" above it and its source below."""
+_MARKUP = re.compile(r"[\\`*<\[\]]|(?<![^\W_])_|_(?![^\W_])|~(?=~)|&(?=#?\w+;)|^ *[#>=]", re.MULTILINE)
+"""Characters with which a document's text would become a link, a picture, HTML, emphasis or a citation."""
+_ADDED_MARKUP = re.compile(r"^> ?|\\(.)|\*\*", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +26,7 @@ class Quotation:
     sentences: tuple[tuple[str, Span], ...]
     """The quoted sentences in their order, each by its passage's id and its span."""
     is_cut: bool = False
-    """Whether the list goes on."""
+    """Whether the text goes on."""
 
     @property
     def spans(self) -> dict[str, tuple[Span, ...]]:
@@ -61,6 +65,16 @@ def read_spans(value: Any) -> tuple[Span, ...]:
     return spans
 
 
+def escaped(text: str) -> str:
+    """Returns Markdown that shows a document's text as it is."""
+    return _MARKUP.sub(lambda markup: f"\\{markup[0]}", text)
+
+
 def without_quotation(answer: str) -> str:
-    """Returns an answer without the list that was inserted below it."""
+    """Returns an answer without its quotes."""
     return _QUOTED.sub("", answer)
+
+
+def with_plain_quotes(answer: str) -> str:
+    """Returns an answer whose quotes are plain text, without their markup and sources."""
+    return _QUOTED.sub(lambda quote: "\n\n" + _ADDED_MARKUP.sub(r"\1", quote["lines"]).rstrip(), answer)

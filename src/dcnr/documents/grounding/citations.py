@@ -8,9 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from dcnr.documents.content.excerpts import Excerpt, Span
-from dcnr.documents.content.quotation import Quotation
 from dcnr.documents.grounding.own_words import without_citations
-from dcnr.documents.grounding.quoting import excerpt_sections, quoted_excerpts, supporting_list
 from dcnr.documents.language.dates import YEAR, find_dates
 from dcnr.documents.language.detection import FUNCTION_WORDS, reply
 from dcnr.documents.language.folding import fold_in_place
@@ -33,9 +31,6 @@ _STOP_WORDS = frozenset().union(*FUNCTION_WORDS.values(), ("and", "it", "that", 
 _LISTS = load("citations")
 _DECLINES = re.compile(any_of(_LISTS["declines"]))
 _NUMBERING = re.compile(r"^ *\d\d?[.)] ", re.MULTILINE)
-_ANNOUNCEMENT = (":", "：")
-_ANNOUNCED_SENTENCES = 2
-"""Number of the sentences after the announcement of a list that tell which one is meant."""
 _NOON = 12
 _SMALL_NUMBERS = {word: str(number) for listed in _LISTS["from_two"] for number, word in enumerate(listed.split(), 2)}
 _STEM_CHARACTERS = 5
@@ -74,11 +69,10 @@ class _Evidence:
 class Citer:
     """Cites ``excerpts`` by their numbers from 1. Citations that the model writes are dropped, because its prompt has no numbers.
 
-    The first citation of each date says as of when, in ``language``. With ``quotes``, the text ends after its first sentence if that rests
-    on a list, which is then :attr:`quotation`. If that sentence only announces a list, the next ones tell which, and are not shown.
+    The first citation of each date says as of when, in ``language``.
     """
 
-    def __init__(self, excerpts: Sequence[Excerpt], language: str = "", *, quotes: bool = False) -> None:
+    def __init__(self, excerpts: Sequence[Excerpt], language: str = "") -> None:
         self._excerpts, self._language = excerpts, language
         self._evidence = list(map(_Evidence, excerpts))
         self._marks: dict[int, set[Span]] = defaultdict(set)
@@ -88,21 +82,13 @@ class Citer:
         self._sent = self._cited = 0
         """Lengths of the line's beginning, without citations, that has been written, and whose sentences have been cited."""
         self._in_code = False
-        self._output = self._withheld = ""
-        """The text that is returned next, and that which follows the announcement of a list."""
-        self._may_quote = quotes
-        self._announced: list[str] = []
-        """The announcement of a list, and the sentences since."""
-        self.quotation: Quotation | None = None
+        self._output = ""
+        """The text that is returned next."""
 
     @property
     def citations(self) -> list[dict[str, Any]]:
         """The cited sources, each with the spans of its supporting words."""
-        marks = dict(self._marks)
-        if self.quotation:
-            for number, part in quoted_excerpts(self.quotation, self._excerpts).items():
-                marks[number] = set(part.spans)
-        return [{"number": number, "spans": _joined(spans)} for number, spans in marks.items()]
+        return [{"number": number, "spans": _joined(spans)} for number, spans in self._marks.items()]
 
     def push(self, text: str) -> str:
         """Takes the model's next text, and returns what can be shown."""
@@ -110,29 +96,20 @@ class Citer:
         for line in complete:
             self._line += line
             self._end_line()
-            self._write("\n")
+            self._output += "\n"
         self._line += rest
         held = _UNFINISHED.search(self._line, max(len(self._line) - _HELD_CHARACTERS, 0))
         self._release(self._line[: held.start()] if held else self._line, ended=False)
         return self._take_output()
 
-    def finish(self, *, may_quote: bool = True) -> str:
-        """Ends the text, and returns what was held back. ``may_quote``: the text has not been cut off."""
-        self._may_quote &= may_quote
+    def finish(self) -> str:
+        """Ends the text, and returns what was held back."""
         self._end_line()
-        if self._announced:
-            self._decide(" ".join(self._announced))
         return self._take_output()
 
     def _take_output(self) -> str:
         output, self._output = self._output, ""
         return output
-
-    def _write(self, text: str) -> None:
-        if self._announced:
-            self._withheld += text
-        elif self.quotation is None:
-            self._output += text
 
     def _end_line(self) -> None:
         self._release(self._line, ended=True)
@@ -147,36 +124,12 @@ class Citer:
             spans = sentences(line[offset:])
             for start, end in spans if ended else spans[:-1]:
                 self._cited = offset + end
-                if self._cited >= self._sent and self.quotation is None:
+                if self._cited >= self._sent:
                     sentence = line[offset + start : self._cited]
-                    self._write(line[self._sent : self._cited] + self._cite(sentence))
+                    self._output += line[self._sent : self._cited] + self._cite(sentence)
                     self._sent = self._cited
-                    if self._may_quote:
-                        self._look_for_list(sentence)
-        self._write(line[self._sent :])
+        self._output += line[self._sent :]
         self._sent = max(self._sent, len(line))
-
-    def _look_for_list(self, sentence: str) -> None:
-        if self._announced or sentence.rstrip("*").endswith(_ANNOUNCEMENT):
-            self._announced.append(_NUMBERING.sub("", sentence))
-            if len(self._announced) > _ANNOUNCED_SENTENCES:
-                self._decide(" ".join(self._announced))
-        elif len(_stems(sentence)) > 1:  # "Sure!" and "Yes." are no answer yet.
-            self._decide(sentence)
-
-    def _decide(self, text: str) -> None:
-        """Chooses the list that a text rests on. If there is none, the model's own text goes on."""
-        weights = _weights(text)
-
-        def shared(section: range) -> int:
-            return sum(weights[stem] for stem in set[str]().union(*(self._evidence[index].stems for index in section)))
-
-        best = max(excerpt_sections(self._excerpts), key=shared, default=range(0))
-        if self._may_quote and shared(best) >= max(_SUPPORTED_SHARE * weights.total(), 1) and not _declines(text):
-            marks = [set(_supporting(self._evidence[index].sentences, weights)) for index in best]
-            self.quotation = supporting_list(self._excerpts[best.start : best.stop], marks)
-        withheld, self._withheld, self._announced, self._may_quote = self._withheld, "", [], False
-        self._write(withheld)
 
     def _cite(self, sentence: str) -> str:
         """Returns the citation of the excerpt that supports a sentence best; '' if none does, if that lacks one of the sentence's

@@ -19,7 +19,6 @@ _AMOUNT = rf" ?(?:[€$£]|{any_of(load('dates')['units'])})"
 _VAGUE_DATE = re.compile(
     rf"\b(?P<year>{YEAR})\b(?!{_AMOUNT})|(?P<next_year>{_WORDS['next_year']})|(?:{_WORDS['next']} )?(?P<word>\w+)"
 )
-_HOLDER = re.compile(rf"(?P<office>{any_of(load('tables')['series']['offices'])})(?::| is| ist| est| es) ")
 _BARE_OUTCOME = re.compile(rf"\W*(?:{_WORDS['accepted']}|{_WORDS['rejected']})")
 _CONTEXT_CHARACTERS = 60
 """How far before a date the words that introduce it are looked for."""
@@ -44,13 +43,13 @@ def begins_with_failed_motion(text: str) -> bool:
     parts = [text[start:end] for start, end in sentences(text)[:_OUTCOME_SENTENCES]]
     if not parts or not _has(parts[0], "motion"):
         return False
-    for part in [parts[0], *filter(_refers_to_motion, parts[1:])]:
+    for part in [parts[0], *filter(may_be_outcome, parts[1:])]:
         if _has(part, "rejected", "accepted"):
             return _has(part, "rejected")
     return False
 
 
-def _refers_to_motion(sentence: str) -> bool:
+def may_be_outcome(sentence: str) -> bool:
     """Whether a sentence can be about the motion before it, like "Rejected" or "The motion failed", and unlike "The repair was deferred"."""
     if _has(sentence, "another_motion"):
         return False
@@ -60,17 +59,6 @@ def _refers_to_motion(sentence: str) -> bool:
 def asks_about_motion(question: str) -> bool:
     """Whether a question names a motion or an outcome, so that a failed motion may be its answer."""
     return _has(question, "motion", "accepted", "rejected")
-
-
-def fills_office(sentence: str, other: str) -> bool:
-    """Whether a sentence appoints somebody to an office whose holder ``other`` names, as in "The treasurer is Ann Lee"."""
-    holder = _HOLDER.search(fold_in_place(other))
-    if not holder or not other[holder.end() :][:1].isupper():
-        return False
-    appointment, as_office = _WORDS["appointment"], _WORDS["as_office"]
-    office = rf"(?:{_WORDS['before_office']} )*{re.escape(holder['office'])}\b"
-    pattern = f"{appointment} (?:{as_office} )?{office}|{as_office} {office} {appointment}"
-    return bool(re.search(pattern, fold_in_place(sentence)))
 
 
 def is_newer(date: str, other: str) -> bool:

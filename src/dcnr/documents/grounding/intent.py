@@ -18,7 +18,7 @@ _WRITING = re.compile(
 _PROCEEDINGS = r"\bwhat (?:did|was|has|got) (?:\w+ ){0,3}(?:decide|agree|discuss|resolve|happen)e?d? (?:at|in|last)\b"
 _OVERVIEW = re.compile(rf"{_REQUEST}{_WORDS['survey']}|{_WORDS['survey_anywhere']}|{_PROCEEDINGS}")
 _ITEMS = re.compile(_WORDS["items"])
-_COMMUNITY = re.compile(_WORDS["community"])
+_COMMUNITY, _LOCAL = re.compile(_WORDS["community"]), re.compile(_WORDS["local"])
 
 
 class Intent(Enum):
@@ -36,13 +36,18 @@ def intent_of(message: str) -> Intent:
 
 
 def asks_for_items(message: str) -> bool:
-    """Whether a message has words such as "list" or "how do I"."""
+    """Whether a message has words such as "list" or "steps"."""
     return bool(_ITEMS.search(_beginning(message)))
 
 
 def names_community(message: str) -> bool:
     """Whether a message has words such as "our" or "the club"."""
     return bool(_COMMUNITY.search(_beginning(message)))
+
+
+def may_be_local(message: str) -> bool:
+    """Whether a message has words such as "I", "where" or "allowed", with which it may well be about the community."""
+    return bool(_LOCAL.search(_beginning(message)))
 
 
 def _beginning(message: str) -> str:

@@ -10,31 +10,23 @@ from typing import Any
 
 from dcnr.documents.content.excerpts import Excerpt as Excerpt
 from dcnr.documents.content.excerpts import joined_text
-from dcnr.documents.content.passages import HEADING_SEPARATOR, without_passages
+from dcnr.documents.content.passages import without_passages
+from dcnr.documents.content.quotes import label_names
 from dcnr.documents.grounding.decisions import NOT_YET, is_newer, with_future_marked
 from dcnr.documents.grounding.injection import addressing_sentences
 from dcnr.documents.grounding.intent import Intent, intent_of
-from dcnr.documents.grounding.own_words import own_words
+from dcnr.documents.grounding.own_words import as_earlier_turn
 from dcnr.documents.language.detection import LANGUAGE_NAMES, language_of
 from dcnr.training.chat import HAS_PASSAGES, SETTING_DATE, SETTING_TASK
 
 Message = Mapping[str, Any]
 
-GATE_QUESTION = (
-    "Does the text above contain the information needed to answer this question, one way or the other? "
-    "Reply in English with Yes or No."
-)
-"""Without the last sentence, a model replies in the question's language, and the score of Yes against No depends on that."""
-SIMPLE_GATE_QUESTION = "Is this information provided in the text?"
-"""For models such as SmolLM2-1.7B, whose replies to :data:`GATE_QUESTION` are no better than chance."""
 _INSTRUCTIONS = {
     Intent.FACT: "Answer in one sentence from the text above",
     Intent.OVERVIEW: "Answer briefly from the text above",
     Intent.WRITING: "Write it, using the text above only where it helps",
 }
 _QUESTION = "\n\nQuestion: "
-_HEADINGS = 2
-"""Number of the nearest headings in an excerpt's label."""
 _LABEL_WORD = re.compile(r"\d+|[^\W\d_]{2,}")
 _MONTHS = "January February March April May June July August September October November December"
 """The names of ``strftime`` would depend on the locale."""
@@ -64,7 +56,7 @@ def with_setting(messages: Sequence[Message], setting: Setting) -> list[dict[str
     own[SETTING_DATE] = setting.today
     for turn in turns[:-1]:
         if turn["role"] == "assistant" and turn.get("content"):
-            turn["content"] = own_words(turn["content"])
+            turn["content"] = as_earlier_turn(turn["content"])
     return [own | {"content": "\n\n".join(filter(None, (introduction, setting.instructions, own["content"])))}, *turns]
 
 
@@ -73,17 +65,14 @@ def leaves_room(setting_tokens: int, context: int) -> bool:
     return setting_tokens <= context // 2
 
 
-def with_excerpts(
-    messages: Sequence[Message], excerpts: Sequence[Excerpt], today: str, ending: str | None = None
-) -> list[dict[str, Any]]:
-    """Puts excerpts, given with the best first, before the last question, and ``ending`` after it; by default the instruction to answer."""
+def with_excerpts(messages: Sequence[Message], excerpts: Sequence[Excerpt], today: str) -> list[dict[str, Any]]:
+    """Puts excerpts, given with the best first, before the last question, and the instruction to answer after it."""
     turns = [dict(message) for message in messages]
     questions = [turn for turn in turns if turn["role"] == "user"]
     if excerpts and questions:
         question, quoted = questions[-1]["content"], _quoted(excerpts, today)
-        if ending is None:
-            may_conflict = NOT_YET in quoted or any(is_newer(excerpts[0].date, other.date) for other in excerpts[1:2])
-            ending = _instruction([turn["content"] for turn in questions], quoted, may_conflict=may_conflict)
+        may_conflict = NOT_YET in quoted or any(is_newer(excerpts[0].date, other.date) for other in excerpts[1:2])
+        ending = _instruction([turn["content"] for turn in questions], quoted, may_conflict=may_conflict)
         questions[-1] |= {"content": f"{quoted}{_QUESTION}{question}\n{ending}", HAS_PASSAGES: True}
     return turns
 
@@ -140,7 +129,7 @@ def short_dated_label(excerpt: Excerpt) -> str:
     Names that add no word are left out."""
     names: list[str] = []
     known: set[str] = set()
-    for name in excerpt.passage.title, *excerpt.passage.heading.split(HEADING_SEPARATOR)[-_HEADINGS:]:
+    for name in label_names(excerpt.passage):
         words = set(_LABEL_WORD.findall(name.casefold()))
         if not words <= known and not addressing_sentences(name):
             names.append(name)

@@ -1,0 +1,1 @@
+"""Turns ranked quotes into an answer of the documents' own words. Start reading at ``findings``."""

@@ -1,0 +1,100 @@
+"""Decides which quotes an answer shows: the search's best and the model's choice, each with its other version."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from dcnr.answers.quotes.quote import Quote, Sentence
+from dcnr.answers.quotes.reply import Reply
+from dcnr.answers.quotes.versions import Standing
+from dcnr.answers.search.index import Source
+from dcnr.documents.language.detection import reply
+from dcnr.people.examples import EXAMPLE_PASSAGES
+
+
+class Version(NamedTuple):
+    """A quote as it is shown. ``standing``: ``None`` = the question asks for a certain time, so that no version is outdated."""
+
+    quote: Quote
+    standing: Standing | None
+
+
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """One of the quotes from which a model chooses."""
+
+    found: Source
+    """The quote as search has found it."""
+    score: float
+    versions: Sequence[Version]
+    """The completed quote and its other version, the valid one first."""
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """A model's choice among the candidates."""
+
+    index: int
+    is_sure: bool
+    marked: Sentence | None = None
+
+
+def quoted_reply(candidates: Sequence[Candidate], choice: Choice | None, language: str) -> Reply:
+    """Returns the answer from candidates, given with the search's best first. ``choice``: ``None`` = no model was asked."""
+    if not candidates:
+        return Reply(reply("declined", language), (), (), language)
+    versions = list(candidates[0].versions)
+    if choice is None:
+        lead_in = reply("searched", language)
+    else:
+        versions = _joined(candidates[choice.index].versions, versions)
+        unsure = f"{reply('declined', language)} {reply('nearest', language)}"
+        lead_in = reply("found", language) if choice.is_sure else unsure
+    quotes = [version.quote for version in versions]
+    while len(merged_sources(source for quote in quotes for source in quote.sources)) > EXAMPLE_PASSAGES:
+        quotes.pop()
+    if choice and choice.marked:
+        quotes = _with_mark(quotes, choice.marked, candidates[choice.index])
+    shown = [source for quote in quotes for source in quote.sources]
+    ids = {source.passage.id for source in shown}
+    others = [candidate.found for candidate in candidates if candidate.found.passage.id not in ids]
+    return Reply(lead_in, quotes, merged_sources(shown + others)[:EXAMPLE_PASSAGES], language)
+
+
+def _joined(chosen: Sequence[Version], searched: Sequence[Version]) -> list[Version]:
+    """Returns the versions of the model's choice before those of the search's, unless all have dates. Then the valid one leads.
+
+    A page already shows the search's quotes, so these stay as they are, and the others lose the sentences that they repeat."""
+    joined: list[Version] = []
+    for version in chosen:
+        left = set(version.quote.sentences)
+        for shown in searched:
+            if not left.isdisjoint(shown.quote.sentences):
+                left.difference_update(shown.quote.sentences)
+                if shown not in joined and not left:
+                    joined.append(shown)
+        if left:
+            joined.append(version._replace(quote=version.quote.only(left)))
+    joined += [shown for shown in searched if shown not in joined]
+    if all(version.standing and version.quote.date for version in joined):
+        joined.sort(key=lambda version: version.standing or (), reverse=True)
+    return joined
+
+
+def _with_mark(quotes: Sequence[Quote], marked: Sentence, chosen: Candidate) -> list[Quote]:
+    """Marks a sentence, unless another version or a newer quote stands above it, or it is all that its quote has."""
+    first, *others = quotes
+    if marked in first.sentences and marked in chosen.versions[0].quote.sentences and len(first.sentences) > 1:
+        first = replace(first, marked=marked)
+    return [first, *others]
+
+
+def merged_sources(sources: Iterable[Source]) -> list[Source]:
+    """Returns each passage once, with the spans of all its excerpts."""
+    merged: dict[str, Source] = {}
+    for source in sources:
+        known = merged.get(source.passage.id, source)
+        merged[source.passage.id] = replace(known, spans=tuple(sorted({*known.spans, *source.spans})))
+    return list(merged.values())

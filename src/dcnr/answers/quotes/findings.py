@@ -1,0 +1,142 @@
+"""Decides whether a question is answered with quotes, and finds those, and the excerpts for a model's own words."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import islice
+from sqlite3 import Connection
+
+from dcnr.answers.quotes.choice import Candidate, Version, merged_sources
+from dcnr.answers.quotes.section import Section
+from dcnr.answers.quotes.versions import Versions
+from dcnr.answers.search.index import Source
+from dcnr.answers.search.meaning import Meaning
+from dcnr.answers.search.query import Part, Query
+from dcnr.answers.search.ranking import SURE_CERTAINTY, Hit, named_by_date, rank
+from dcnr.documents.grounding.decisions import is_change
+from dcnr.documents.grounding.intent import Intent, asks_for_items, intent_of, may_be_local, names_community
+from dcnr.documents.language.token_estimate import tokens
+from dcnr.people.examples import EXAMPLE_PASSAGES
+
+CANDIDATES = 5
+"""Number of quotes from which a model chooses."""
+_SURELY_GENERAL = -0.12
+"""A question with a lower score of its scope is a general one, unless the documents have all its words."""
+_PARTIAL_FIT = 0.5
+"""If one quote fits, a search by keywords also returns those with this share of the required keywords."""
+_EXCERPT_TOKENS = {Intent.FACT: 500, Intent.WRITING: 250, Intent.OVERVIEW: 700}
+"""Estimated length of all excerpts from which a model writes. The first one may be longer."""
+_EXCERPTS_TRIED = 20
+
+
+@dataclass(frozen=True, slots=True)
+class Findings:
+    sources: Sequence[Source] = ()
+    """The passages with the excerpts from which a model writes its own words, the best first."""
+    candidates: Sequence[Candidate] = ()
+    """The best quotes, if the question is answered with quotes."""
+    question: Part | None = None
+    """The question that is answered with quotes, also if there are none; ``None`` = a model writes the answer."""
+
+
+@dataclass(frozen=True, slots=True)
+class Search:
+    """One query on an index."""
+
+    db: Connection
+    query: Query
+    dates: Mapping[str, str]
+    """The dates of the documents that may be returned, by id."""
+    names: Mapping[str, str]
+    """The names that sources show for documents with equal names, by id."""
+    kept: Container[str]
+    """Ids of the documents whose sentences that address the assistant a producer has kept."""
+    meaning: Meaning | None
+
+    def passages(self, limit: int) -> list[Source]:
+        """Returns the best passages, each with its best quote as the excerpt; none if nothing fits."""
+        hits, named = self._ranked()
+        if self._is_general(hits, named):
+            return []
+        if not self._is_hybrid(hits):
+            fits = {hit: 1.0 if hit.source.document in named else self._fit(hit) for hit in hits}
+            hits = [hit for hit in hits if fits[hit] >= _PARTIAL_FIT] if max(fits.values(), default=0) >= 1 else []
+        found: dict[str, Source] = {}
+        for hit in hits:
+            if len(found) < limit and hit.source.passage.id not in found:
+                parts = self._section(hit).in_context().parts
+                found[hit.source.passage.id] = next(part for part in parts if part.passage == hit.source.passage)
+        return list(found.values())
+
+    def findings(self, today: str) -> Findings:
+        query, intent = self.query, intent_of(self.query.text)
+        hits, named = self._ranked()
+        if self._is_general(hits, named):
+            return Findings()
+        if intent is Intent.WRITING:
+            return Findings(self._excerpts((hit for hit in hits if self._fit(hit) >= 1), intent))
+        if intent is Intent.OVERVIEW and not asks_for_items(query.text):
+            # The request's own words say little about a document that it names.
+            own = [hit for hit in hits if hit.source.document in named]
+            own.sort(key=lambda hit: not is_change(hit.source.excerpt.text))
+            return Findings(self._excerpts(own or hits, intent))
+        versions = None if named else Versions(query, hits, today, max(self.dates.values()))
+        best = list(islice(self._quotable(hits), CANDIDATES))
+        candidates = [Candidate(found, hit.score, self._versions(hit, versions)) for hit, found in best]
+        shown = [source for first in candidates[:1] for version in first.versions for source in version.quote.sources]
+        return Findings(self._excerpts((hit for hit, _ in best[1:]), intent, shown), candidates, query.leading)
+
+    def _ranked(self) -> tuple[list[Hit], set[str]]:
+        """Returns the ranked quotes, and the ids of the documents that the question surely names by their date."""
+        certainties = named_by_date(self.db, self.query, self.dates)
+        named = {id for id, certainty in certainties.items() if certainty >= SURE_CERTAINTY}
+        return rank(self.db, self.query, self.dates, certainties, self.meaning), named
+
+    def _is_general(self, hits: Sequence[Hit], named: Container[str]) -> bool:
+        """Whether a question is surely not about the community. Without vectors, the documents then have none of its words,
+        and it asks for nothing of a place."""
+        query, meaning = self.query, self.meaning
+        if named or any(map(names_community, query.asked_texts)):
+            return False
+        if meaning is None or not self._is_hybrid(hits):
+            return not any(map(self._fit, hits)) and not may_be_local(query.text)
+        asked = meaning.scope.scaled(meaning.vector(query.asked_texts))
+        nearest = min(away for hit in hits if (away := hit.distance(asked)) is not None)
+        return meaning.scope.score(asked, nearest) < _SURELY_GENERAL and not query.question.keywords.all_known
+
+    @staticmethod
+    def _is_hybrid(hits: Iterable[Hit]) -> bool:
+        return any(hit.vector is not None for hit in hits)
+
+    def _fit(self, hit: Hit) -> float:
+        query = self.query
+        parts = [query.question, query.topic] if query.topic and query.refers_back else [query.question]
+        return max(part.keywords.fit(hit.analyzed) for part in parts)
+
+    def _section(self, hit: Hit) -> Section:
+        name = self.names.get(hit.source.document, hit.source.name)
+        return Section(self.db, replace(hit.source, name=name), self.kept)
+
+    def _quotable(self, hits: Iterable[Hit]) -> Iterator[tuple[Hit, Source]]:
+        """Yields each hit with its sentences that do not address the assistant, unless it has none."""
+        for hit in hits:
+            if (found := self._section(hit).found).spans:
+                yield hit, found
+
+    def _versions(self, hit: Hit, versions: Versions | None) -> list[Version]:
+        found = []
+        for version, _ in self._quotable(versions.of(hit) if versions else [hit]):
+            quote = self._section(version).whole(self.query.leading.keywords)
+            found.append(Version(quote, versions.standing(version) if versions else None))
+        return found
+
+    def _excerpts(self, hits: Iterable[Hit], intent: Intent, first: Sequence[Source] = ()) -> list[Source]:
+        """Returns the excerpts ``first``, and those of as many hits as the budget allows."""
+        chosen = merged_sources(first)[:EXAMPLE_PASSAGES]
+        for hit in islice(hits, _EXCERPTS_TRIED):
+            more = merged_sources([*chosen, *self._section(hit).in_context().sources])
+            length = sum(tokens(source.excerpt.text) for source in more)
+            if not chosen or (length <= _EXCERPT_TOKENS[intent] and len(more) <= EXAMPLE_PASSAGES):
+                chosen = more
+        return chosen

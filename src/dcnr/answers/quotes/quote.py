@@ -1,0 +1,106 @@
+"""A quote as an answer shows it: sentences of one section, word for word, with every cut marked."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections.abc import Container, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import groupby
+
+from dcnr.answers.search.index import Source, shown_label
+from dcnr.documents.content.excerpts import GAP, Excerpt, Span, joined_text
+from dcnr.documents.content.outline import begins_in_list
+from dcnr.documents.content.passages import HEADING_SEPARATOR
+from dcnr.documents.content.quotation import Quotation, escaped
+from dcnr.documents.content.quotes import label_names
+from dcnr.documents.language.sentences import ITEM
+
+Sentence = tuple[str, Span]
+"""A sentence, by the id of its passage and its span."""
+
+
+@dataclass(frozen=True, slots=True)
+class Quote:
+    """``parts``: consecutive passages of one section, each with the spans that are shown of it, which may be none."""
+
+    parts: tuple[Source, ...]
+    follows_text: bool = False
+    precedes_text: bool = False
+    """Whether the section has text before the first of the parts, and after the last."""
+    marked: Sentence | None = None
+    """The sentence that answers the question."""
+
+    @property
+    def sources(self) -> list[Source]:
+        """The parts of which something is shown."""
+        return [part for part in self.parts if part.spans]
+
+    @property
+    def sentences(self) -> list[Sentence]:
+        return [(part.passage.id, span) for part in self.sources for span in part.spans]
+
+    @property
+    def date(self) -> str:
+        """The date of its document; '' if it only has what that quotes, which may be much older."""
+        return "" if all(part.excerpt.only_quotes for part in self.sources) else self.parts[0].date
+
+    @property
+    def label(self) -> str:
+        """The title and the nearest headings, or else the file's name."""
+        source = self.parts[0]
+        return HEADING_SEPARATOR.join(filter(shown_label, label_names(source.passage))) or shown_label(source.name)
+
+    @property
+    def cuts(self) -> tuple[bool, bool]:
+        """Whether the section has text before the first sentence, and after the last."""
+        first, last = self.sources[0], self.sources[-1]
+        before = first is not self.parts[0] or first.passage.text[: first.spans[0][0]].strip()
+        after = last is not self.parts[-1] or last.passage.text[last.spans[-1][1] :].strip()
+        return self.follows_text or bool(before), self.precedes_text or bool(after)
+
+    def only(self, sentences: Container[Sentence]) -> Quote:
+        """Returns the quote with those of its sentences that are among these."""
+        parts = []
+        for part in self.parts:
+            id = part.passage.id
+            parts.append(replace(part, spans=tuple(span for span in part.spans if (id, span) in sentences)))
+        return replace(self, parts=tuple(parts))
+
+    @property
+    def markdown(self) -> str:
+        """The text in Markdown. Only the marked sentence is bold, because the document's own markup is escaped."""
+        text = joined_text([part.excerpt for part in self.parts], marks_ends=False, styled=self._styled)
+        before, after = self.cuts
+        plain = [*([GAP] if before else []), *textwrap.dedent(text).splitlines(), *([GAP] if after else [])]
+        lines: list[str] = []
+        for line in plain:
+            if lines and line == GAP:
+                lines[-1] += f" {GAP}"
+            elif lines == [GAP] and not begins_in_list(line):
+                lines[0] += f" {line}"
+            else:
+                if lines and not (begins_in_list(line) and begins_in_list(lines[-1])):
+                    lines.append("")  # Otherwise the line would continue the one above it.
+                # Below a number, Markdown needs more than two spaces.
+                lines.append(re.sub("^ +", r"\g<0>\g<0>", line))
+        return "\n".join(lines)
+
+    def _styled(self, excerpt: Excerpt, span: Span, sentence: str) -> str:
+        if (excerpt.passage.id, span) != self.marked:
+            return escaped(sentence)
+        marker = item[0] if (item := ITEM.match(sentence)) else ""
+        return f"{escaped(marker)}**{escaped(sentence.removeprefix(marker).lstrip())}**"
+
+
+def quotes_in(quotation: Quotation, sources: Sequence[Source]) -> Iterator[Quote]:
+    """Yields the quotes that an example refers to, one for each section; none if a passage is missing from ``sources``."""
+    by_id: dict[str, Source] = {source.passage.id: source for source in sources}
+    if not quotation.spans.keys() <= by_id.keys():
+        return
+    parts = [by_id[id].quoting(spans) for id, spans in quotation.spans.items()]
+    for _, section in groupby(
+        (part for part in parts if part.spans), lambda part: (part.document, part.passage.heading)
+    ):
+        own = tuple(section)
+        yield Quote(own, precedes_text=quotation.is_cut and own[-1] is parts[-1])
