@@ -156,13 +156,28 @@ def _same_environment():
 
 @pytest.fixture(scope="session")
 def default_encoder(tmp_path_factory, worker_id):
-    """The file of the real default encoder, which all workers share, because packing it takes seconds."""
+    """The file of the real default encoder. It is three times slower than the small one, which most tests should use."""
+    from dcnr.answers.search.encoder import DEFAULT_ENCODER
+
+    return _packed_encoder(DEFAULT_ENCODER, tmp_path_factory, worker_id)
+
+
+@pytest.fixture(scope="session")
+def small_encoder(tmp_path_factory, worker_id):
+    """The file of the real encoder with 97 million parameters."""
+    from dcnr.answers.search.encoder import SMALL_ENCODER
+
+    return _packed_encoder(SMALL_ENCODER, tmp_path_factory, worker_id)
+
+
+def _packed_encoder(name, tmp_path_factory, worker_id):
+    """Returns the file of a real encoder, which all workers share, because packing it takes seconds."""
     from dcnr.huggingface.encoder import pack_encoder
-    from tests.answers.tiny_encoder import default_folder
+    from tests.answers.tiny_encoder import downloaded_folder
 
     own = tmp_path_factory.getbasetemp()
-    file = (own if worker_id == "master" else own.parent) / "default-encoder"
+    file = (own if worker_id == "master" else own.parent) / name.rpartition("/")[2]
     if not file.exists():
-        pack_encoder(default_folder(), own / "packing")
+        pack_encoder(downloaded_folder(name), own / "packing")
         os.replace(own / "packing", file)
     return file

@@ -11,7 +11,6 @@ import pytest
 from safetensors.numpy import save_file
 from tokenizers import Tokenizer, models, pre_tokenizers, processors
 
-from dcnr.answers.search.encoder import DEFAULT_ENCODER
 from dcnr.huggingface.encoder import pack_encoder, read_encoder_config
 from dcnr.inference.encoder_file import EMBEDDINGS
 
@@ -64,10 +63,10 @@ def _tokenizer():
     return tokenizer
 
 
-def default_folder() -> Path:
-    """Returns the folder of the real default encoder, or skips the test if it has not been downloaded."""
+def downloaded_folder(name: str) -> Path:
+    """Returns the folder of a real encoder, or skips the test if it has not been downloaded."""
     from huggingface_hub import try_to_load_from_cache
 
-    if not isinstance(weights := try_to_load_from_cache(DEFAULT_ENCODER, "model.safetensors"), str):
-        pytest.skip(f"not downloaded: {DEFAULT_ENCODER}")
+    if not isinstance(weights := try_to_load_from_cache(name, "model.safetensors"), str):
+        pytest.skip(f"not downloaded: {name}")
     return Path(weights).parent

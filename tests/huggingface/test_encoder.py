@@ -9,14 +9,14 @@ import pytest
 import torch
 from safetensors.numpy import load_file, save_file
 
-from dcnr.answers.search.encoder import Encoder
+from dcnr.answers.search.encoder import SMALL_ENCODER, Encoder
 from dcnr.errors import DCNRError
 from dcnr.huggingface.encoder import pack_encoder
 from dcnr.inference.encoder import EncoderModel
 from dcnr.inference.encoder_file import EMBEDDINGS, EncoderFile
 from dcnr.kernels.target import find_target
 from dcnr.platform import machine
-from tests.answers.tiny_encoder import default_folder, write_folder
+from tests.answers.tiny_encoder import downloaded_folder, write_folder
 from tests.children import children_running
 
 SENTENCES = [
@@ -59,8 +59,8 @@ def test_a_tiny_model_matches_transformers_in_the_old_and_new_config_format(tran
 
 
 @pytest.mark.trial
-def test_the_default_encoder_matches_transformers_within_its_memory(transformers, default_encoder):
-    folder, file = default_folder(), default_encoder
+def test_the_small_encoder_matches_transformers_within_its_memory(transformers, small_encoder):
+    folder, file = downloaded_folder(SMALL_ENCODER), small_encoder
 
     async def encode():
         async with aclosing(Encoder(file)) as encoder:

@@ -17,7 +17,9 @@ from dcnr.platform import children, processes
 from dcnr.platform.cores import physical_cores
 from dcnr.runtime import frames
 
-DEFAULT_ENCODER: Final = "ibm-granite/granite-embedding-97m-multilingual-r2"
+DEFAULT_ENCODER: Final = "ibm-granite/granite-embedding-311m-multilingual-r2"
+SMALL_ENCODER: Final = "ibm-granite/granite-embedding-97m-multilingual-r2"
+"""The default until version 0.6, which communities and their backups still have."""
 _MODULE: Final = "dcnr.roles.encoder"
 _MOST_THREADS: Final = 4
 _TEXT_CHARACTERS: Final = 16_384
