@@ -88,6 +88,8 @@ class Model:
     """Says ``says`` and then ends, whatever it is asked."""
 
     says: str | Sequence[int] = "Hello, world!"
+    points: str = ""
+    """The pointer's letters in the order of its preference: "XB" is not sure, and then takes B. '' = it cannot point."""
     context: int = 256
     chat_template: str = ""
     generation: Mapping[str, Any] = field(default_factory=dict)
@@ -101,6 +103,8 @@ class Model:
     go_on: asyncio.Event | None = None
     """It waits for this after its first token, or before it if it says nothing."""
     asked: list[dict[str, Any]] = field(default_factory=list)
+    pointed: list[str] = field(default_factory=list)
+    """The prompts of the pointer, which are not in ``asked``."""
     privacies: list[Privacy] = field(default_factory=list)
     """The privacy of each request that was made through :meth:`with_privacy`."""
     open: int = 0
@@ -111,6 +115,10 @@ class Model:
     begin, end = 256, 257
     ends = (257,)
     named = {"bos_token": BEGIN, "eos_token": END}  # noqa: RUF012
+
+    def __post_init__(self) -> None:
+        if self.points:
+            self.serving = replace(self.serving, constraints=True)
 
     async def computes(self, answers: int) -> None:
         """Wait until it computes so many."""
@@ -132,18 +140,22 @@ class Model:
 
     async def stream(self, params: CompletionParams) -> AsyncGenerator[Piece]:
         prompt, max_tokens = params.prompt, params.max_tokens
-        self.asked.append(
-            {"prompt": prompt, "max_tokens": max_tokens, "sampling": params.sampling, "seed": params.seed}
-        )
-        if params.cache_salt:
-            self.asked[-1]["cache_salt"] = params.cache_salt
+        said = self.says.encode() if isinstance(self.says, str) else self.says
+        if self.points and params.constraint and bytes(prompt).endswith(b"Passage "):
+            self.pointed.append(bytes(prompt).decode())
+            allowed = dict(params.constraint.logit_bias)
+            said = [letter for letter in f"{self.points}A".encode() if letter in allowed]
+        else:
+            salt = {"cache_salt": params.cache_salt} if params.cache_salt else {}
+            self.asked.append(
+                {"prompt": prompt, "max_tokens": max_tokens, "sampling": params.sampling, "seed": params.seed, **salt}
+            )
         self.open += 1
         self._news.set()
         try:
             top = params.logprobs
             if params.prompt_logprobs:
                 yield Piece(prompt_logprobs=tuple(logprobs_of(token, top) for token in prompt[1:]))
-            said = self.says.encode() if isinstance(self.says, str) else self.says
             tokens = [*said, self.end][:max_tokens]
             if self.go_on is not None and not said:
                 await self.go_on.wait()
