@@ -13,6 +13,9 @@ from dcnr.answers.search.index import Source
 from dcnr.documents.language.detection import reply
 from dcnr.people.examples import EXAMPLE_PASSAGES
 
+_CLEAR_LEAD = 0.35
+"""Unless a model has chosen another quote, the search's second one is shown too if the first leads by less than this score."""
+
 
 class Version(NamedTuple):
     """A quote as it is shown. ``standing``: ``None`` = the question asks for a certain time, so that no version is outdated."""
@@ -45,22 +48,25 @@ def quoted_reply(candidates: Sequence[Candidate], choice: Choice | None, languag
     """Returns the answer from candidates, given with the search's best first. ``choice``: ``None`` = no model was asked."""
     if not candidates:
         return Reply(reply("declined", language), (), (), language)
-    versions = list(candidates[0].versions)
-    if choice is None:
-        lead_in = reply("searched", language)
-    else:
-        versions = _joined(candidates[choice.index].versions, versions)
-        unsure = f"{reply('declined', language)} {reply('nearest', language)}"
-        lead_in = reply("found", language) if choice.is_sure else unsure
+    best, chosen = candidates[0], candidates[choice.index if choice else 0]
+    versions = _joined(chosen.versions, best.versions)
+    if chosen is best and len(versions) == 1 and candidates[1:] and best.score - candidates[1].score < _CLEAR_LEAD:
+        versions = _joined([*versions, *candidates[1].versions], versions)
     quotes = [version.quote for version in versions]
     while len(merged_sources(source for quote in quotes for source in quote.sources)) > EXAMPLE_PASSAGES:
         quotes.pop()
     if choice and choice.marked:
-        quotes = _with_mark(quotes, choice.marked, candidates[choice.index])
+        quotes = _with_mark(quotes, choice.marked, chosen)
     shown = [source for quote in quotes for source in quote.sources]
     ids = {source.passage.id for source in shown}
     others = [candidate.found for candidate in candidates if candidate.found.passage.id not in ids]
-    return Reply(lead_in, quotes, merged_sources(shown + others)[:EXAMPLE_PASSAGES], language)
+    return Reply(_lead_in(choice, language), quotes, merged_sources(shown + others)[:EXAMPLE_PASSAGES], language)
+
+
+def _lead_in(choice: Choice | None, language: str) -> str:
+    if choice is None:
+        return reply("searched", language)
+    return reply("found", language) if choice.is_sure else f"{reply('declined', language)} {reply('nearest', language)}"
 
 
 def _joined(chosen: Sequence[Version], searched: Sequence[Version]) -> list[Version]:

@@ -125,11 +125,14 @@ class Search:
                 yield hit, found
 
     def _versions(self, hit: Hit, versions: Versions | None) -> list[Version]:
-        found = []
-        for version, _ in self._quotable(versions.of(hit) if versions else [hit]):
-            quote = self._section(version).whole(self.query.leading.keywords)
-            found.append(Version(quote, versions.standing(version) if versions else None))
-        return found
+        """Returns a whole quote and the sentence of its other version, the valid one first."""
+        whole = self._section(hit).whole(self.query.leading.keywords)
+        if versions is None:
+            return [Version(whole, None)]
+        found = [Version(whole, versions.standing(hit))]
+        if (other := versions.other(hit)) and (section := self._section(other)).found.spans:
+            found.append(Version(section.in_context(), versions.standing(other)))
+        return sorted(found, key=lambda version: version.standing or (), reverse=True)
 
     def _excerpts(self, hits: Iterable[Hit], intent: Intent, first: Sequence[Source] = ()) -> list[Source]:
         """Returns the excerpts ``first``, and those of as many hits as the budget allows."""

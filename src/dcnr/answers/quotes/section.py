@@ -19,6 +19,8 @@ from dcnr.documents.language.terms import analyze
 
 WHOLE_WORDS = 300
 """Length up to which a list or table is shown whole."""
+_ITEM_WORDS = 120
+"""Length up to which a part of an item always brings the whole item. In minutes, its last note may reject the motion in its first."""
 _NEIGHBORS = 3
 """Most passages on each side of a quote's own that are read."""
 _SHORT_WORDS = 25
@@ -60,7 +62,7 @@ class Section:
         touched = frozenset(chosen)
         for root in self._roots:
             if root.children:
-                chosen.update(self._list(root, touched))
+                chosen.update(self._list(root, touched, WHOLE_WORDS))
         for rows in self._tables():
             if not touched.isdisjoint(rows):
                 chosen = chosen.difference(rows).union(self._rows(rows, keywords))
@@ -80,7 +82,10 @@ class Section:
             chosen.add(place)
         following = places[places.index(max(chosen)) + 1 :]
         chosen.update(islice(takewhile(self._is_remark, following), _REMARKS))
+        touched = frozenset(chosen)
         for root in self._roots:
+            for item in root.children:
+                chosen.update(self._list(item, touched, _ITEM_WORDS))
             for block in root.walk():
                 if not chosen.isdisjoint(block.sentences):
                     chosen.update(place for above in block.ancestors() for place in _introduction(above))
@@ -93,18 +98,18 @@ class Section:
         """Whether a sentence may reverse the one before it, as the outcome of a motion does."""
         return self._words([place]) <= _REMARK_WORDS or may_be_outcome(self._text(place))
 
-    def _list(self, block: Block, touched: frozenset[Place]) -> Iterator[Place]:
+    def _list(self, block: Block, touched: frozenset[Place], most_words: int) -> Iterator[Place]:
         """Yields the largest lists within ``block`` that are short enough, and of which something is ``touched``."""
         whole = {*_introduction(block), *(place for child in block.children for place in _inside(child))}
         if block.parent:
             whole.update(block.sentences)
         if touched.isdisjoint(whole):
             return
-        if self._words(whole) <= WHOLE_WORDS:
+        if self._words(whole) <= most_words:
             yield from whole
         else:
             for child in block.children:
-                yield from self._list(child, touched)
+                yield from self._list(child, touched, most_words)
 
     def _tables(self) -> Iterator[list[Place]]:
         runs = groupby(self._places, lambda place: CELL_SEPARATOR in self._text(place))

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from dcnr.answers.search.query import Query
 from dcnr.answers.search.ranking import Hit
+from dcnr.documents.content.outline import Span
 from dcnr.documents.grounding.decisions import (
     NOT_YET,
     asks_about_motion,
@@ -16,18 +18,29 @@ from dcnr.documents.grounding.decisions import (
     is_newer,
     with_future_marked,
 )
+from dcnr.documents.language.dates import find_dates
+from dcnr.documents.language.folding import fold_in_place
+from dcnr.documents.language.sentences import ITEM
 from dcnr.documents.language.terms import analyze
+from dcnr.documents.language.words import any_of, load
 
-_SCORE_MARGIN = 0.6
+_SCORE_MARGIN = 0.7
 """Another version scores at most this much less than the quote."""
-_DISTANCE_MOST = 0.55
-"""Largest distance between two versions."""
-_DICE_LEAST = 0.35
-"""Without vectors, the least Dice coefficient of the terms of two versions."""
-_CHANGE_LEEWAY = 1.4
-"""Factor by which these limits are wider for a quote that has the question's keywords and the wording of a change."""
+_SCORE_AND_DISTANCE_MOST = 1.1
+"""Limit of the sum of that difference and of the distance between both quotes."""
+_REPEATED_DISTANCE = 0.25
+"""Distance up to which a quote repeats another, as the reports of two months do."""
+_KEYWORD_SHARE = 0.8
+"""A sentence is about the same matter as another if it has this share of its weight of the question's keywords."""
 _UNDATED_YEARS = 2
 """A document without a date is taken to be this much older than the newest one. Rules are kept up to date, but with a delay."""
+_FIGURES_MOST = 4
+"""A sentence with more figures is an enumeration."""
+_ATTENDANCE = re.compile(any_of(load("document_date")["attendance"]))
+_UNIT = re.compile(
+    r"(?i)(?P<money>[€$£] ?\d|\d ?(?:[€$£]|eur|dollar|usd|chf))|(?P<time>\d:\d\d|\d ?(?:uhr|[ap]m)\b)|\d ?(%|[^\W\d]{1,2})"
+)
+"""Matches a number with its unit, of which two letters count, so that an abbreviation has the same."""
 
 
 class Standing(NamedTuple):
@@ -38,56 +51,76 @@ class Standing(NamedTuple):
     date: str
 
 
-@dataclass(frozen=True, slots=True)
+class _Statement(NamedTuple):
+    """A sentence of a quote. ``fit``: its weight of the question's keywords."""
+
+    span: Span
+    text: str
+    fit: float
+    units: set[str]
+
+
 class Versions:
-    """The ranked quotes of one query. ``newest``: the latest date of any document."""
+    """Compares the ranked quotes of one query on the day ``today``. ``newest``: the latest date of any document."""
 
-    query: Query
-    hits: Sequence[Hit]
-    today: str
-    newest: str
+    def __init__(self, query: Query, hits: Sequence[Hit], today: str, newest: str) -> None:
+        self._query, self._hits, self._today = query, hits, today
+        self._undated = str(int(min(newest, today)[:4]) - _UNDATED_YEARS) if newest else ""
+        self._statements = {
+            hit: list(self._read(hit)) for hit in hits if hit.score >= hits[0].score - 2 * _SCORE_MARGIN
+        }
 
-    def of(self, hit: Hit) -> list[Hit]:
-        """Returns a quote and its best other version, if there is one, the valid one first."""
-        own = self.standing(hit)
-        others = []
-        for other in self.hits:
-            if other.source.document != hit.source.document and self._is_near(other, hit):
-                standing = self.standing(other)
-                if is_newer(standing.date, own.date) or standing.applies > own.applies:
-                    others.append(other)
-        best = [max(others, key=self.standing)] if others else []
-        return sorted([hit, *best], key=self.standing, reverse=True)
+    def other(self, hit: Hit) -> Hit | None:
+        """Returns the other version of a quote that is most likely valid, unless the quote itself is later and applies."""
+        own, others = self.standing(hit), []
+        for other in self._statements:
+            if other.score < hit.score - _SCORE_MARGIN or other.source.document == hit.source.document:
+                continue
+            if is_newer(self._date(other), own.date) or not own.applies:
+                if version := self._as_version(other, hit):
+                    others.append(version)
+        best = max(others, key=self.standing, default=None)
+        return best if best and (own.applies or self.standing(best).applies) else None
 
     def standing(self, hit: Hit) -> Standing:
-        source = hit.source
-        start, end = self._key_sentence(hit)
-        is_failed = begins_with_failed_motion(source.passage.text[start:]) and not asks_about_motion(self.query.text)
-        is_future = NOT_YET in with_future_marked(source.passage.text[start:end], source.date, self.today)
-        if source.excerpt.only_quotes:
-            date = ""
-        elif source.date or not self.newest:
-            date = source.date
-        else:
-            date = str(int(min(self.newest, self.today)[:4]) - _UNDATED_YEARS)
-        return Standing(not (is_failed or is_future), date)
+        source, key = hit.source, max(self._read(hit), key=lambda statement: statement.fit)
+        is_failed = begins_with_failed_motion(source.passage.text[key.span[0] :])
+        is_future = NOT_YET in with_future_marked(key.text, source.date, self._today)
+        return Standing(not (is_future or (is_failed and not asks_about_motion(self._query.text))), self._date(hit))
 
-    def _key_sentence(self, hit: Hit) -> tuple[int, int]:
-        """Returns the span of the quote's first sentence with most of the question's keywords."""
-        text, keywords = hit.source.passage.text, self.query.leading.keywords
-        return max(hit.source.spans, key=lambda span: keywords.fit(analyze(text[slice(*span)])))
+    def _date(self, hit: Hit) -> str:
+        return "" if hit.source.excerpt.only_quotes else hit.source.date or self._undated
 
-    def _is_near(self, other: Hit, hit: Hit) -> bool:
-        if other.score < hit.score - _SCORE_MARGIN * _CHANGE_LEEWAY:
-            return False
-        sentence = other.source.passage.text[slice(*self._key_sentence(other))]
-        if not self.query.leading.questions[-1].new_words(sentence):  # It only names the matter, as an agenda does.
-            return False
-        is_changed = is_change(sentence) and self.query.leading.keywords.fit(analyze(sentence)) >= 1
-        leeway = _CHANGE_LEEWAY if is_changed else 1
-        if other.score < hit.score - _SCORE_MARGIN * leeway:
-            return False
-        if (away := other.distance(hit.vector)) is not None:
-            return away <= _DISTANCE_MOST * leeway
-        first, second = (analyze(sentence).terms.keys(), hit.analyzed.terms.keys())
-        return 2 * len(first & second) / (len(first) + len(second) or 1) >= _DICE_LEAST / leeway
+    def _read(self, hit: Hit) -> Iterator[_Statement]:
+        for span in hit.source.spans:
+            text = hit.source.passage.text[slice(*span)]
+            yield _Statement(span, text, self._query.leading.keywords.fit(analyze(text)), _units(text))
+
+    def _as_version(self, other: Hit, hit: Hit) -> Hit | None:
+        """Returns ``other`` with only its sentence that may replace one of ``hit``, if it has one."""
+        away, keywords = other.distance(hit.vector), self._query.leading.keywords
+        if away is not None and hit.score - other.score + away > _SCORE_AND_DISTANCE_MOST:
+            return None
+        own = list(self._read(hit))
+        needed_fit = _KEYWORD_SHARE * max(statement.fit for statement in own)
+        units = {unit for statement in own if statement.fit >= needed_fit for unit in statement.units}
+        has_keywords = keywords.fit(analyze(other.source.excerpt.text)) >= max(needed_fit, 1)
+        is_repeated = away is not None and away <= _REPEATED_DISTANCE
+        for statement in sorted(self._statements[other], key=lambda statement: -statement.fit):
+            is_same_matter, has_change = statement.fit >= max(needed_fit, 1), is_change(statement.text)
+            if units:  # Only a figure replaces a figure.
+                replaces = statement.units & units and (is_same_matter or is_repeated or (has_change and has_keywords))
+            else:
+                replaces = is_same_matter and (has_change or is_repeated)
+            if replaces:
+                return replace(other, source=replace(other.source, spans=(statement.span,)))
+        return None
+
+
+def _units(sentence: str) -> set[str]:
+    """Returns the units of a sentence's figures, without its dates and its own number. An agenda and a roll call have none."""
+    for date in reversed(find_dates(sentence)):
+        sentence = sentence[: date.start] + sentence[date.end :]
+    start = item.end() if (item := ITEM.match(sentence)) else 0
+    units = [figure.lastgroup or figure[3].lower() for figure in _UNIT.finditer(sentence, start)]
+    return set() if len(units) > _FIGURES_MOST or _ATTENDANCE.search(fold_in_place(sentence)) else set(units)

@@ -20,6 +20,7 @@ _VAGUE_DATE = re.compile(
     rf"\b(?P<year>{YEAR})\b(?!{_AMOUNT})|(?P<next_year>{_WORDS['next_year']})|(?:{_WORDS['next']} )?(?P<word>\w+)"
 )
 _BARE_OUTCOME = re.compile(rf"\W*(?:{_WORDS['accepted']}|{_WORDS['rejected']})")
+_UNINDENTED_LINE = re.compile(r"\n(?! )")
 _CONTEXT_CHARACTERS = 60
 """How far before a date the words that introduce it are looked for."""
 _OUTCOME_SENTENCES = 3
@@ -39,11 +40,12 @@ def is_change(sentence: str) -> bool:
 
 
 def begins_with_failed_motion(text: str) -> bool:
-    """Whether a text's first sentence has the wording of a motion that it or the next sentences reject. This is only good for ranking."""
+    """Whether a text's first sentence is a motion that it or the next sentences reject, or an item that its notes reject. This is only
+    good for ranking."""
     parts = [text[start:end] for start, end in sentences(text)[:_OUTCOME_SENTENCES]]
-    if not parts or not _has(parts[0], "motion"):
-        return False
-    for part in [parts[0], *filter(may_be_outcome, parts[1:])]:
+    outcomes = [parts[0], *filter(may_be_outcome, parts[1:])] if parts and _has(parts[0], "motion") else []
+    _, *notes = _UNINDENTED_LINE.split(text, maxsplit=1)[0].split("\n")
+    for part in outcomes + notes:
         if _has(part, "rejected", "accepted"):
             return _has(part, "rejected")
     return False
