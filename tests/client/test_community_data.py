@@ -61,7 +61,9 @@ def frozen(fake, setting=None):
 def test_a_passage_keeps_its_number_unless_the_answer_cites_one_that_is_gone(answer, kept):
     snapshot, told = frozen(network([example(answer, GONE, POOL), example("plain")]))
     expected = {"submission 1": with_passages(f"Is it {answer}?", {2: POOL})} if kept else {}
-    questions = {name: messages[0]["content"] for name, messages in snapshot.splits.train.items()}
+    questions = {
+        name: messages[0]["content"] for name, messages in snapshot.splits.train.items() if "Passage" not in name
+    }
     assert questions == expected | {"submission 2": "Is it plain?"}
     assert snapshot.documents == ("copy", "pool") * kept
     assert told[0].endswith("removed or changed: 1") != kept
@@ -70,7 +72,9 @@ def test_a_passage_keeps_its_number_unless_the_answer_cites_one_that_is_gone(ans
 def test_excerpts_stay_with_their_passages_when_one_is_gone():
     excerpts = tuple(ExcerptReference(spans=(span,)) for span in ((0, 2), (3, 13), (0, 999)))
     examples = [replace(example(answer, GONE, POOL, FEE), excerpts=excerpts) for answer in ("7 [2]", "no [1]")]
-    ((question, answer),) = frozen(network(examples))[0].splits.train.values()
+    train = frozen(network(examples))[0].splits.train
+    assert not any(name.startswith("submission 2") for name in train)
+    question, answer = train["submission 1"]
     assert {"opens at 7", FEE.text} < set(question["content"].splitlines())
     assert answer["content"] == "7"
 

@@ -52,9 +52,67 @@ def test_a_number_must_be_in_the_cited_excerpt_and_its_date_is_told_once():
     texts = {"The annual membership fee is 60 euros.": "2024-03", "Lockers: 15": ""}
     excerpts = [Excerpt(Passage(title="", text=text), ((0, len(text)),), date) for text, date in texts.items()]
     citer = Citer(excerpts, "de")
-    shown = citer.push("The annual membership fee is 15 euros. The fee is 60 euros. It is annual.") + citer.finish()
-    assert shown == "The annual membership fee is 15 euros. The fee is 60 euros. [1] (Stand 2024-03) It is annual. [1]"
-    assert without_citations(shown) == "The annual membership fee is 15 euros. The fee is 60 euros. It is annual."
+    answer = "The annual fee is 15 euros. The fee is 60 euros. The fee is annual."
+    shown = citer.push(answer) + citer.finish()
+    assert shown == "The annual fee is 15 euros. The fee is 60 euros. [1] (Stand 2024-03) The fee is annual. [1]"
+    assert without_citations(shown) == answer
+
+
+HANDBOOK = """Staff who work overtime get a day off instead. The wifi password is on the board in the kitchen.
+Adults pay €60 a year. Students pay €25 a year. Dogs are allowed, but cats are not allowed. Smoking is forbidden in the hall.
+Mr Schmidt is the treasurer. Ms Weiss is the chair. She keeps the keys.
+Members must not borrow these tools:
+- the chainsaw
+Die Werkstatt ist am Sonntag nicht geöffnet. Der Beitrag beträgt zwölf Euro."""
+
+
+@pytest.mark.parametrize(
+    ("is_supported", "claims"),
+    [
+        (
+            False,
+            [
+                "If you work overtime, you may be eligible for overtime pay.",
+                "The wifi password is sunflower.",
+                "The wifi password is kitchen2027.",
+                "Students pay 60 euros a year.",
+                "Adults pay 60 dollars a year.",
+                "Adults pay 60 euros a month.",
+                "Adults pay 60 euros and children pay 25 euros.",
+                "Cats are allowed.",
+                "Dogs aren't allowed.",
+                "You can smoke in the hall.",
+                "Smoking is not forbidden in the hall.",
+                "Mr Schmitz is the treasurer.",
+                "Weiss is the treasurer.",
+                "Members can borrow the chainsaw.",
+                "Die Werkstatt ist am Sonntag geöffnet.",
+                "Hi member!",
+            ],
+        ),
+        (
+            True,
+            [
+                "According to the handbook, you get a day off if you worked overtime.",
+                "The **wifi password** is on the kitchen board.",
+                "A student pays 25 euros per year.",
+                "Adults pay EUR 60 and students pay EUR 25.",
+                "Yes, dogs are permitted.",
+                "No, cats aren't allowed.",
+                "You cannot smoke in the hall.",
+                "The treasurer is Mr Schmidt.",
+                "Ms Weiss keeps the keys.",
+                "A member must not borrow the chainsaw.",
+                "Nein, am Sonntag ist die Werkstatt nicht geöffnet.",
+                "Der Beitrag ist 12 €.",
+            ],
+        ),
+    ],
+    ids=["false", "true"],
+)
+def test_a_claim_is_only_cited_if_one_statement_has_all_its_words_and_agrees(is_supported, claims):
+    citer = Citer([Excerpt(Passage(title="Kitchen handbook 2027", text=HANDBOOK), tuple(sentences(HANDBOOK)))])
+    assert [claim for claim in claims if ("[1]" in citer.push(f"{claim}\n")) != is_supported] == []
 
 
 @pytest.mark.parametrize(
@@ -62,7 +120,7 @@ def test_a_number_must_be_in_the_cited_excerpt_and_its_date_is_told_once():
     [
         ("The guest fee is 15 euros.", False),
         ("The guest fee is 4 euros.", False),
-        ("The guest fee is 8 euros since 15 March 2026.", True),
+        ("As of 15 March 2026, the guest fee is 8 euros.", True),
     ],
 )
 def test_the_numbers_of_a_date_or_an_item_support_no_amount(answer, is_cited):
@@ -72,9 +130,9 @@ def test_the_numbers_of_a_date_or_an_item_support_no_amount(answer, is_cited):
 
 
 def test_the_supporting_words_are_marked_in_the_sentence_that_has_the_fact():
-    _, (citation,) = cited(["A guest pays 8.50 euros."])
+    _, (citation,) = cited(["A guest costs 8.50 euros."])
     assert citation["number"] == 1
-    assert [TEXTS[0][start:end] for start, end in citation["spans"]] == ["guest", "8.50 euros"]
+    assert [TEXTS[0][start:end] for start, end in citation["spans"]] == ["guest fee", "8.50 euros"]
 
 
 @pytest.mark.trial

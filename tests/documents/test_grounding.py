@@ -9,16 +9,16 @@ from dcnr.documents.content.passages import Passage
 from dcnr.documents.grounding.decisions import NOT_YET, with_future_marked
 from dcnr.documents.grounding.injection import omitted_spans
 from dcnr.documents.grounding.intent import Intent, intent_of
-from dcnr.documents.grounding.prompt import GATE_QUESTION, Setting, question_of, with_excerpts, with_setting
+from dcnr.documents.grounding.prompt import Setting, question_of, with_excerpts, with_setting
 from dcnr.documents.language.detection import language_of
 from dcnr.documents.language.sentences import sentences
 
 TODAY = "2026-12-31"
 
 
-def prompt(question, text="The pool is open in the summer.", today=TODAY, ending=None, title="Rules"):
+def prompt(question, text="The pool is open in the summer.", today=TODAY, title="Rules"):
     excerpt = Excerpt(Passage(title=title, heading="Pool", text=text), tuple(sentences(text)), "2026-03-01")
-    return with_excerpts([{"role": "user", "content": question}], [excerpt], today, ending)[0]["content"]
+    return with_excerpts([{"role": "user", "content": question}], [excerpt], today)[0]["content"]
 
 
 def test_the_setting_precedes_the_own_system_message_and_earlier_answers_lose_citations():
@@ -30,9 +30,8 @@ def test_the_setting_precedes_the_own_system_message_and_earlier_answers_lose_ci
     assert others == ["a [1]", "b.", "c"]
 
 
-def test_gate_and_answer_share_the_excerpts_and_the_question():
+def test_the_excerpts_precede_the_question_which_is_found_again():
     shared = "Rules, Pool (2026-03-01):\nThe pool is open in the summer.\n\nQuestion: When?\nSay!\n"
-    assert prompt("When?\nSay!", ending=GATE_QUESTION) == shared + GATE_QUESTION
     assert prompt("When?\nSay!").startswith(shared)
     assert question_of(prompt("When?\nSay!")) == "When?\nSay!"
 

@@ -6,7 +6,9 @@ from dataclasses import replace
 from unittest.mock import Mock, patch
 
 from dcnr.answers import prompts
+from dcnr.client.pointer_examples import pointer_examples
 from dcnr.documents.content.passages import Passage
+from dcnr.inference_types import LENGTH
 from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
 from tests.answers.store import Store
@@ -17,7 +19,7 @@ from tests.data.test_chat_families import examples, model_with
 from tests.data.test_chat_targets import _without_sandbox  # noqa: F401 - A fixture.
 from tests.family_templates import QWEN3_5
 from tests.gateway.member import QUESTION, WithDocuments, ask, member, pair, read
-from tests.gateway.serving import Model
+from tests.gateway.serving import Model, Piece
 from tests.orchestrator.test_editions import add, edition
 from tests.orchestrator.test_people import Orchestrator, with_releases
 from tests.orchestrator.test_settings import BRIEF
@@ -47,6 +49,7 @@ def hold_out(orchestrator, reply):
         "chosen": reply["choices"][0]["message"]["content"],
         "setting": reply["setting"],
         "excerpts": reply["sources"],
+        "quotation": {"passages": [{"id": reply["sources"][0]["id"], "spans": [[0, len(ANSWER)]]}]},
     }
     example = RatedExample.from_json(given | {"passages": [one["id"] for one in reply["sources"]]})
     ids = orchestrator.ask(m.SubmitExamples(key="Ana", examples=(example.to_bytes(),)))["submissions"]
@@ -72,12 +75,40 @@ async def test_a_chat_a_ballot_and_the_frozen_dataset_have_the_same_tokens_on_an
     assert ballots == [prompt] * 4
     assert all(text in real.tokenizer.decode(prompt) for text in (BRIEF.instructions, "2020", "2019", ANSWER))
     assert {drawn[side]["text"] for drawn in (own, held) for side in "ab"} == {f"{ANSWER} [1] (as of 2019-05)"}
+    assert held["quoted"].startswith(f"> {ANSWER} […]\n\n— [")
     network = FakeNetwork(dict.fromkeys((m.ListApproved, m.ListDocuments, m.ReadDocuments), orchestrator.ask))
     snapshot, _ = await asyncio.to_thread(frozen, network)
     (messages,) = snapshot.splits.validation.values()
     (example,) = await asyncio.to_thread(examples, real, {"messages": list(messages)})
     assert tuple(example.tokens[: len(prompt)]) == prompt
     assert messages[-1]["content"] == ANSWER
+
+
+async def test_the_pointer_is_trained_on_the_tokens_that_serving_sends():
+    real, model = model_with(QWEN3_5), Model(context=4000, points="A")
+    model.conversation, model.tokenizer, sent = real.conversation, real.tokenizer, []
+
+    async def stream(params):
+        sent.append(params)
+        yield Piece(tokens=(params.constraint.logit_bias[0][0],), finish=LENGTH)
+
+    model.stream = stream
+    async with member(model, Store(pool=TEXT, pets="Dogs wait beside the swimming hall.")) as client:
+        reply = await ask(client, talk(QUESTION))
+    passages = {source["id"]: Passage(title=source["title"], text=source["text"]) for source in reply["sources"]}
+    example = RatedExample(prompt=tuple(talk(QUESTION)), chosen=ANSWER, passages=tuple(passages))
+    messages = pointer_examples({"one": example}, passages)["one, Passage A"]
+    (trained,) = await asyncio.to_thread(examples, real, {"messages": messages})
+    [pointer] = sent
+    assert "Passage B: " in real.tokenizer.decode(pointer.prompt)
+    assert tuple(trained.tokens[: len(pointer.prompt) + 1]) == (*pointer.prompt, pointer.constraint.logit_bias[0][0])
+
+
+async def test_a_ballot_has_the_models_own_words_above_the_quotes():
+    async with member(Model(context=4000, says=f"{ANSWER} It is heated.", points="A"), Store(pool=TEXT)) as client:
+        drawn = await pair(client, question=QUESTION)
+    assert {drawn[side]["text"] for side in "ab"} == {f"{ANSWER} [1] It is heated."}
+    assert (drawn["quoted"].startswith(f"> {ANSWER}"), "Ignore" in drawn["quoted"]) == (True, False)
 
 
 async def test_a_test_question_without_excerpts_gets_no_sentence_that_addresses_the_assistant():

@@ -8,7 +8,7 @@ import pytest
 
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.phase import Phase
-from dcnr.people.examples import GATE_PAIRS_MOST, ExcerptReference, RatedExample
+from dcnr.people.examples import ExcerptReference, RatedExample
 from dcnr.people.votes import Votes
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT, Release
@@ -159,15 +159,15 @@ def test_the_same_examples_are_not_trained_twice_on_the_same_model():
     assert server.organize(m.GetTraining(measure=True))["mean_characters"] == 125 + len("Where?answer")  # The setting.
 
 
-@pytest.mark.parametrize(("chats", "derived"), [(0, 0), (3, 6), (100, 2 * GATE_PAIRS_MOST)])
-def test_the_forecast_counts_the_examples_of_the_gate(chats, derived):
+@pytest.mark.parametrize(("chats", "answer", "count"), [(0, "", 1), (4, "At 7.", 10), (4, "From the documents:", 6)])
+def test_the_forecast_counts_written_answers_and_the_examples_of_the_pointer(chats, answer, count):
     _, server = club("Written?")
     references = {"passages": (POOL.id,), "excerpts": (ExcerptReference(spans=((0, 2),)),)}
     for number in range(chats):
-        example = RatedExample(prompt=tuple(talk(f"{number}?")), chosen="At 7.", **references)
+        example = RatedExample(prompt=tuple(talk(f"{number}?")), chosen=answer, **references)
         (id,) = server.ask(m.SubmitExamples(key="Ana", examples=(example.to_bytes(),)))["submissions"]
         server.review("Ben", id)
-    assert server.organize(m.GetTraining(measure=True))["gate_examples"] == derived
+    assert server.organize(m.GetTraining(measure=True))["dataset_examples"] == count
 
 
 @pytest.mark.parametrize("writes", [0, 1])

@@ -336,6 +336,26 @@ def test_a_quoted_list_follows_its_passage_and_always_needs_an_approval(approval
     assert quoted == ["Pay by transfer.", "Adults pay 80 euros a year.", "Students pay 25 euros a year."]
 
 
+@pytest.mark.parametrize("merged", [False, True])
+def test_quotes_of_several_sections_follow_their_passages(merged):
+    club, boats = Club(), rules().passages[1]
+    quoted = [{"id": passage_id(FEES), "spans": [[0, 27]]}, {"id": boats.id, "spans": [[0, len(boats.text)]]}]
+    id = club.correct("See.", passages=[passage_id(FEES), boats.id], excerpts=[], quotation={"passages": quoted})
+    edition = rules(f"{DEARER} {boats.text}" if merged else DEARER)
+    passages = edition.passages[:1] if merged else edition.passages
+    club.ask(m.AddDocument(text=replace(edition, passages=passages).to_bytes()))
+    club.review("Dan", id)
+    texts = {passage.id: passage.text for passage in passages}
+    shown = [texts[id][start:end] for id, (start, end) in club.trained()[0].quotation.sentences]
+    assert " ".join(shown) == f"Adults pay 80 euros a year. {boats.text}"
+
+
+@pytest.mark.parametrize("answer", ["From the documents:", "From the documents: [1]"])
+def test_a_lead_in_alone_is_not_served_as_a_correction(answer):
+    club = Club()
+    assert (club.status(club.correct(answer)), club.served()) == ("approved", [])
+
+
 def test_a_correction_is_approved_again_when_its_passage_comes_back():
     club = Club()
     id = club.correct()

@@ -7,11 +7,14 @@ import json
 import openpyxl
 import pytest
 
+from dcnr.cli.data_export import _records
 from dcnr.data.chat import uploads
 from dcnr.data.chat.uploads import read_upload
-from dcnr.documents.content.passages import Passage, with_passages, without_passages
+from dcnr.documents.content.passages import HEADING_SEPARATOR, Passage, with_passages, without_passages
 from dcnr.errors import InvalidData
 from dcnr.people.examples import RatedExample, held_out
+from dcnr.people.private import logged_marks
+from tests.chats import talk
 
 ASK = {"role": "user", "content": "Größe?"}
 CITING = {"prompt": [ASK], "chosen": "a", "passages": ["a" * 32]}
@@ -106,6 +109,60 @@ def test_a_workbook_is_read_in_a_process_with_limits(monkeypatch):
     monkeypatch.setattr(uploads, "WORKBOOK_CPU_S", 0.001)
     with pytest.raises(InvalidData, match="too much time or memory"):
         read_upload("a.xlsx", saved(["Größe?", 9]))
+
+
+QUOTE = "> Secret **text**.\n>\n> - More \\[1\\]\n\n— [Rules (2024)](http://club/p) [1] [2]"
+QUOTED = f"From the documents:\n\n{QUOTE}\n\n*Earlier:*\n\n{QUOTE}"
+
+
+@pytest.mark.parametrize(
+    ("answers", "stored"),
+    [
+        ((QUOTED, ""), ("From the documents:", "")),
+        ((f"It is 8.\n\n{QUOTE}", QUOTED), ("It is 8.", "From the documents:")),
+        ((QUOTED.replace("More", "Other"), QUOTED), ("From the documents:", "")),
+        ((QUOTE, QUOTED), ("[…]", "From the documents:")),
+    ],
+    ids=["good", "corrected", "another quote", "without its lead-in"],
+)
+def test_an_example_keeps_no_quoted_text_and_no_lead_in_is_learned_or_exported(answers, stored):
+    given = {"prompt": talk("A?", QUOTED, "B?"), "chosen": answers[0], "rejected": answers[1]}
+    example = RatedExample.from_json(given).without_quoted_text()
+    assert (example.chosen, example.rejected) == stored
+    assert b"Secret" not in example.to_bytes()
+    exported = [record["messages"] for kind, record in _records(example.with_passages({}), {}) if kind == "messages"]
+    assert exported == ([talk("A?", "[…]", "B?", "It is 8.")] if stored[0] == "It is 8." else [])
+    assert example.with_passages({}).rejected == ""
+
+
+def test_good_quotes_share_no_mark_by_which_one_would_repeat_a_private_one():
+    questions = "Where does Ana live?", "When is the pool open?"
+    first, second = (RatedExample(prompt=tuple(talk(text)), chosen="From the documents:") for text in questions)
+    assert set(logged_marks(first)).isdisjoint(logged_marks(second))
+
+
+@pytest.mark.parametrize(
+    ("earlier", "read"),
+    [("", ""), ("At 7. [1] (as of 2024)", "At 7."), ("Thus: [1]\n\n> - Row\n\n— [Rules](http://club/p) [1]", "Thus:")],
+)
+def test_a_stored_example_keeps_its_training_prompt(earlier, read):
+    passage = Passage(
+        title="Rules", heading=HEADING_SEPARATOR.join(("Club", "Rules", "Pool")), text="It opens at 7. It shuts at 9."
+    )
+    stored = {
+        "prompt": talk("A?", earlier, "When does it shut?"),
+        "chosen": "At 9. [1]",
+        "passages": [passage.id],
+        "excerpts": [{"spans": [[15, 29]], "date": "2024-05"}],
+        "setting": {"community": "Club", "today": "2025-03-01", "instructions": ""},
+        "quotation": {"passages": [{"id": passage.id, "spans": [[0, 14]]}], "cut": False},
+    }
+    messages = RatedExample.from_json(stored).with_passages({passage.id: passage}).messages
+    assert [turn["content"] for turn in messages[2:]] == [
+        read,
+        "Rules, Pool (2024-05):\nIt shuts at 9.\n\nQuestion: When does it shut?\nAnswer in one sentence from the text above.",
+        "At 9.",
+    ]
 
 
 def test_examples_keep_their_split_and_a_held_out_question_is_never_trained_on():

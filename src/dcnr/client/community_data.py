@@ -15,6 +15,7 @@ from dcnr.client.fitting import is_files
 from dcnr.client.people import PeopleRequests
 from dcnr.client.ports import ChatSplits, Progress, Toolkit
 from dcnr.client.train_options import TrainOptions
+from dcnr.documents.content.excerpts import GAP
 from dcnr.errors import DCNRError, InvalidData, UnknownName
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import max_context
@@ -55,6 +56,7 @@ class Snapshot:
     """Ids of the documents whose passages the examples have."""
     added: tuple[str, ...]
     """For each example with passages or a setting, the text that they add to its prompt."""
+    pointer_prompts: tuple[str, ...]
 
     async def context(
         self, client: PeopleRequests, toolkit: Toolkit, model: Learned, tell: Callable[[str], None]
@@ -62,7 +64,8 @@ class Snapshot:
         """Returns the default limit of an example's tokens: the model's own plus room for the passages, as far as it has positions."""
         declared = declared_length(model.definition)
         tokens = await _token_counts(client, toolkit, model, self.added)
-        context = min(declared + max(tokens), max_context(analyse(model.definition)))
+        longest = max(tokens + await _token_counts(client, toolkit, model, self.pointer_prompts))
+        context = min(declared + longest, max_context(analyse(model.definition)))
         tell(
             f"passages, date and instructions: they add {sum(tokens):,} tokens to {len(tokens):,} examples, so the length limit is {context:,} tokens "
             f"(without them {declared:,}). Time and memory grow with the length: --context N leaves out longer examples"
@@ -150,9 +153,9 @@ async def snapshot(
     on_progress: Progress | None,
     setting: Mapping[str, str] | None = None,
 ) -> Snapshot:
-    """Downloads the approved examples that have a good answer. Written and uploaded ones get ``setting``, see :func:`served_setting`.
+    """Downloads the approved examples that have a good answer, and adds those of the pointer. Written and uploaded ones get ``setting``, see :func:`served_setting`.
     Raises :class:`InvalidData` if there is none."""
-    from dcnr.client.gate_examples import gate_examples  # Its word lists would slow down every command.
+    from dcnr.client.pointer_examples import pointer_examples  # Its word lists would slow down every command.
 
     found: list[tuple[m.ApprovedExample, RatedExample]] = []
     first, done = None, 0
@@ -170,7 +173,9 @@ async def snapshot(
             f"no example is approved yet{pending}. People submit and review them with their personal links"
         )
     turns, splits = [example.turns for _, example in found], [one.split for one, _ in found]
-    held, new_questions = held_out(turns, splits, first.held_out_questions, default_held_out(len(found)))
+    unwritten = {number for number, (_, example) in enumerate(found) if not example.written}
+    wanted = default_held_out(len(found) - len(unwritten))
+    held, new_questions = held_out(turns, splits, first.held_out_questions, wanted, unwritten)
     # Examples whose passages are gone get a split too, because the passages may be added again.
     examples = [example for _, example in found]
     passages = await referenced_passages(client, examples)
@@ -178,34 +183,34 @@ async def snapshot(
     trained: dict[str, RatedExample] = {}
     train, validation, added = dict[str, Any](), dict[str, Any](), []
     for (one, plain), example, is_held in zip(found, completed, held, strict=True):
-        if example is not None:
-            # Earlier answers were written with passages that the prompt does not have.
-            messages = _last_answer_only(example) if example.passages else example.messages
-            (validation if is_held else train)[f"submission {one.number}"] = messages
-            if not is_held:
-                trained[f"submission {one.number}"] = plain
+        if example and not is_held:
+            trained[f"submission {one.number}"] = plain
+        if example and example.chosen:
+            (validation if is_held else train)[f"submission {one.number}"] = _with_loss(example)
             if example.passages or plain.setting:
                 added.append(_added_text(plain, example))
+    pointing = pointer_examples(trained, passages.by_id)
+    if unwritten and not (train or pointing):
+        raise InvalidData(f"no approved example has a written answer or one clear quote{pending}: correct some answers")
     name = f"{DATASET}-v{first.version}"
     count = len(train) + len(validation)
     tell(f"freezing dataset {name}: {count:,} approved examples, of which {len(validation):,} are held out{pending}")
-    if rehearsed := gate_examples(trained, passages.by_id):
-        tell(
-            f"the gate: {len(rehearsed):,} more examples, derived from those with excerpts, keep the model replying Yes or No"
-        )
+    if pointing:
+        tell(f"the pointer: {len(pointing):,} more examples teach the model which quote answers a question")
     elif setting and await client.documents():
         tell(
-            "the gate: no example has excerpts that support its answer, so the adapter may lose the gate and decline nothing. "
-            "Corrections of answers from the documents are such examples"
+            "the pointer: no example shows which quote answers its question, so the adapter may choose quotes worse than its base. "
+            "Corrections with a passage are such examples"
         )
     return Snapshot(
-        splits=ChatSplits(name=name, train=train | rehearsed, validation=validation),
+        splits=ChatSplits(name=name, train=train | pointing, validation=validation),
         version=first.version,
         position=first.position,
         newly_held_out=tuple(one.submission for one, _ in compress(found, held) if not one.split),
         new_questions=tuple(new_questions),
         documents=documents,
         added=tuple(added),
+        pointer_prompts=tuple(messages[-2]["content"] for messages in pointing.values()),
     )
 
 
@@ -224,6 +229,12 @@ def _added_text(plain: RatedExample, completed: RatedExample) -> str:
     """Returns what the passages add to an example's question, and its system message if that has a setting."""
     added: str = completed.prompt[-1]["content"].replace(plain.prompt[-1]["content"], "", 1)
     return f"{completed.prompt[0]['content']}{added}" if plain.setting else added
+
+
+def _with_loss(example: RatedExample) -> tuple[Mapping[str, Any], ...]:
+    """Returns an example's conversation for training. Earlier answers are only context if their passages or quotes are missing."""
+    lacks_text = example.passages or any(turn["content"] == GAP for turn in example.prompt)
+    return _last_answer_only(example) if lacks_text else example.messages
 
 
 def _last_answer_only(example: RatedExample) -> tuple[Mapping[str, Any], ...]:

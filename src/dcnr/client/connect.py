@@ -267,7 +267,8 @@ class AsyncClient(PeopleRequests):
         if is_community:
             setting = await community_data.served_setting(self, self._toolkit, [learned] if learned else [])
             approved = await community_data.snapshot(self, notify, options.on_progress, setting)
-            if approved.added and not options.context and learned and learned.tokenizer:
+            has_passages = approved.added or approved.pointer_prompts
+            if has_passages and not options.context and learned and learned.tokenizer:
                 context = await approved.context(self, self._toolkit, learned, notify)
                 fitter = replace(fitter, options=replace(options, context=context))
             dataset, choice = await fitter.added(self._toolkit, approved.splits, (await self.network(network))[1])

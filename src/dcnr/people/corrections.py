@@ -38,7 +38,7 @@ def has_short_question(example: RatedExample) -> bool:
 def kind_of(example: RatedExample) -> str:
     """Returns the example's value in :attr:`Submissions.kinds`; '' = it needs none."""
     is_short = has_short_question(example)
-    corrects = example.chosen and (example.rejected or example.corrects)
+    corrects = (example.rejected or example.corrects) and example.written
     if is_short and example.rejected == _NO_ANSWER and not example.chosen:
         return UNANSWERED
     if is_short and example.public:

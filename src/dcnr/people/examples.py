@@ -5,11 +5,11 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 from typing import Any
 
-from dcnr.documents.content.excerpts import Excerpt, Span
+from dcnr.documents.content.excerpts import GAP, Excerpt, Span
 from dcnr.documents.content.passages import CITATION, PASSAGE_ID, Passage, check_date, message_with_passages
 from dcnr.documents.content.quotation import Quotation, read_quotation, read_spans, without_quotation
 from dcnr.documents.language.folding import fold_case
@@ -25,8 +25,8 @@ BATCH_BYTES = 3 << 20
 """Size limit of the examples of one request, below that of a gateway's request and of a control frame."""
 EXAMPLE_PASSAGES = 8
 """Most passages that an example refers to."""
-GATE_PAIRS_MOST = 32
-"""Most examples of a dataset from which two more are derived, which ask the gate with their evidence and without."""
+NONE_EVERY = 4
+"""One in so many of the examples that teach the pointer also teaches it to choose no quote. Serving biases it toward that already."""
 _LAST_DAY = "9999-12-31"
 """The date of an example without a setting: no decision is marked as a future one."""
 _ROLES = ("system", "user", "assistant")
@@ -68,12 +68,21 @@ class RatedExample:
     public: bool = False
     """Whether the author was told that everybody may see the example."""
     quotation: Quotation | None = None
-    """The list that follows the answer. Models do not learn it."""
+    """The quotes that follow the good answer, or else the bad one. Models do not learn to write them."""
 
     @property
     def messages(self) -> tuple[Message, ...]:
         """The conversation with the chosen answer."""
         return *self.prompt, {"role": "assistant", "content": self.chosen}
+
+    @property
+    def written(self) -> str:
+        """The good answer as far as a person or a model has written it; '' if it is only a lead-in."""
+        from dcnr.documents.grounding.own_words import is_unsure, without_lead_in  # Its word lists load slowly.
+
+        if is_unsure(self.chosen) and self.setting and not (self.passages or self.rejected or self.corrects):
+            return ""  # Search has found nothing, and a person has rated that as good.
+        return without_lead_in(self.chosen)
 
     @property
     def turns(self) -> list[str]:
@@ -106,14 +115,27 @@ class RatedExample:
         return replace(self, passages=passages, excerpts=excerpts, quotation=quotation)
 
     def without_quoted_text(self) -> RatedExample:
-        """Removes the quoted lists from all answers, because an example would keep their text after their document's removal.
-        Raises :class:`InvalidData` if the answers only differ in that."""
-        prompt = []
-        for turn in self.prompt:
-            is_answer = turn["role"] == "assistant"
-            prompt.append({**turn, "content": without_quotation(turn["content"])} if is_answer else turn)
-        chosen, rejected = without_quotation(self.chosen), without_quotation(self.rejected)
-        return RatedExample.from_json(self.to_json() | {"prompt": prompt, "chosen": chosen, "rejected": rejected})
+        """Removes the quotes from all answers, because an example would keep their text after their document's removal.
+        Raises :class:`InvalidData` if answers with words of their own only differ in that."""
+        example = self._with_earlier_answers(_unquoted)
+        chosen, rejected = _unquoted(self.chosen), _unquoted(self.rejected)
+        if chosen == rejected and not self.written:  # Only the better quotes are referred to.
+            rejected = ""
+        return RatedExample.from_json(example.to_json() | {"chosen": chosen, "rejected": rejected})
+
+    def _with_earlier_answers(self, changed: Callable[[str], str]) -> RatedExample:
+        prompt = list(self.prompt)
+        for position, turn in enumerate(prompt):
+            if turn["role"] == "assistant" and turn["content"]:
+                prompt[position] = {**turn, "content": changed(turn["content"])}
+        return replace(self, prompt=tuple(prompt))
+
+    def _without_lead_ins(self) -> RatedExample:
+        """Leaves a gap for an earlier answer that only had quotes, and no text for a rated one."""
+        from dcnr.documents.grounding.own_words import without_lead_in
+
+        example = self._with_earlier_answers(lambda answer: without_lead_in(answer) or GAP)
+        return replace(example, chosen=self.written, rejected=without_lead_in(self.rejected))
 
     def in_setting(self, setting: Mapping[str, str] | None) -> RatedExample:
         """Gives a written or uploaded example the setting that serving would add. One from a chat keeps the prompt that the model got, and
@@ -124,15 +146,16 @@ class RatedExample:
 
     def with_passages(self, known: Mapping[str, Passage]) -> RatedExample | None:
         """Returns the example with its setting and its passages in the prompt, as in serving. Passages that are not ``known`` are left
-        out, and the others keep their numbers. ``None`` = none is left, or the answer cites one that is gone."""
+        out, and the others keep their numbers. An answer that is only a lead-in becomes ''. ``None`` = none is left, or the answer cites one that is gone."""
         left = {number: known[id] for number, id in enumerate(self.passages, 1) if id in known}
         gone = {str(number) for number, id in enumerate(self.passages, 1) if id not in known}
         if gone and not (left and gone.isdisjoint(_cited(self.chosen or self.rejected))):
             return None
+        example = self._without_lead_ins()
         if self.excerpts or (self.setting and not self.passages):
-            example = self._grounded([self.excerpts[number - 1].of(passage) for number, passage in left.items()])
+            example = example._grounded([self.excerpts[number - 1].of(passage) for number, passage in left.items()])
         else:
-            example = replace(self, prompt=(*self.prompt[:-1], message_with_passages(self.prompt[-1], left)))
+            example = replace(example, prompt=(*example.prompt[:-1], message_with_passages(self.prompt[-1], left)))
         return replace(
             example, passages=tuple(passage.id for passage in left.values()), excerpts=(), setting=None, quotation=None
         )
@@ -143,7 +166,9 @@ class RatedExample:
         from dcnr.documents.grounding.own_words import without_citations
         from dcnr.documents.grounding.prompt import Setting, with_excerpts, with_setting
 
-        prompt = with_setting(self.prompt, Setting(**self.setting)) if self.setting else self.prompt
+        prompt: Sequence[Message] = self.prompt
+        if self.setting:  # No document's text gets into a dataset but that of the example's passages.
+            prompt = with_setting(self._with_earlier_answers(without_quotation).prompt, Setting(**self.setting))
         if not excerpts:
             return replace(self, prompt=tuple(prompt))
         prompt = with_excerpts(prompt, excerpts, self.setting["today"] if self.setting else _LAST_DAY)
@@ -223,6 +248,10 @@ def _message(value: Any) -> Message:
     return {"role": value["role"], "content": _text(value.get("content"))}
 
 
+def _unquoted(answer: str) -> str:
+    return answer and (without_quotation(answer) or GAP)
+
+
 def _cited(answer: str) -> list[str]:
     return [number.strip() for citation in CITATION.findall(answer) for number in citation.split(",")]
 
@@ -294,13 +323,18 @@ def question_sha256(text: str) -> str:
 
 
 def held_out(
-    examples: Sequence[Sequence[str]], splits: Sequence[str], earlier: Iterable[str], wanted: int
+    examples: Sequence[Sequence[str]],
+    splits: Sequence[str],
+    earlier: Iterable[str],
+    wanted: int,
+    unwritten: Set[int] = frozenset(),
 ) -> tuple[list[bool], list[str]]:
     """Decides which examples of a new dataset version are held out, aiming at ``wanted``. Also returns the newly held-out questions.
 
     ``examples``: the :attr:`RatedExample.turns` of each. ``splits``: its split in earlier versions, ``train``, ``validation`` or '' if it is
     new. ``earlier``: the questions that were held out before. Old examples keep their split. A new one is held out if it has a held-out
-    question in any turn, because training learns all answers. Some example is always left for training.
+    question in any turn, because training learns all answers. Some example is always left for training. ``unwritten``: the indices of
+    those without a written answer, which give no validation loss. They do not count, and are only held out along with others.
     """
     questions, containing = set(earlier), defaultdict[str, set[int]](set)
     for number, turns in enumerate(examples):
@@ -311,12 +345,13 @@ def held_out(
         for number, (turns, split) in enumerate(zip(examples, splits, strict=True))
         if split == "validation" or (not split and not questions.isdisjoint(turns))
     }
-    new = []
-    for question in sorted({turns[0] for turns in examples} - questions):
-        if len(held) >= wanted:
+    new, counted = [], set(range(len(examples))) - unwritten
+    for question in sorted({examples[number][0] for number in counted} - questions):
+        if len(held & counted) >= wanted:
             break
         more = containing[question] - held
-        if len(held) + len(more) <= min(2 * wanted, len(examples) - 1) and not any(splits[number] for number in more):
+        fits = len((held | more) & counted) <= min(2 * wanted, len(counted) - 1)
+        if fits and not any(splits[number] for number in more):
             held |= more
             new.append(question)
     return [number in held for number in range(len(examples))], new

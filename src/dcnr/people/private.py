@@ -25,7 +25,7 @@ def _marks(content: RatedExample | DocumentText) -> set[str]:
     if isinstance(content, DocumentText):
         texts = [passage.text for passage in content.passages]
     else:
-        texts = [*(turn["content"] for turn in content.prompt if turn["role"] == "user"), content.chosen]
+        texts = [*(turn["content"] for turn in content.prompt if turn["role"] == "user"), content.written]
     parts = [text[start:end] for text in texts for start, end in sentences(text)]
     telling = [part for part in parts if len(part) >= _TELLING_CHARACTERS] or [" ".join(parts)]
     return {question_sha256(part)[:_MARK_DIGITS] for part in telling}

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
 
 from dcnr.documents.content.excerpts import Span
 from dcnr.documents.content.passages import Passage
+from dcnr.documents.content.quotation import Quotation
 from dcnr.documents.language.sentences import sentences
 from dcnr.documents.language.terms import terms
 from dcnr.people.examples import EXAMPLE_BYTES, RatedExample
@@ -85,6 +86,17 @@ def _overlaps(start: int, end: int, spans: tuple[Span, ...]) -> bool:
     return any(other_start < end and start < other_end for other_start, other_end in spans)
 
 
+def _rebound(quotation: Quotation, changes: Mapping[str, Change]) -> Quotation:
+    """Returns a quotation of the successors. If several passages have the same one, it lacks what any of them left out."""
+    quoted: dict[str, set[Span]] = {}
+    for id, spans in quotation.spans.items():
+        successor, own = id, set(spans)
+        if (change := changes.get(id)) and change.new:
+            successor, own = change.new.id, {(start, end) for start, end in change.spans(spans)}
+        quoted[successor] = quoted.get(successor, own) & own or own
+    return replace(quotation, sentences=tuple((id, span) for id, spans in quoted.items() for span in sorted(spans)))
+
+
 def rests_on(example: RatedExample) -> tuple[str, ...]:
     """Returns the ids of the passages whose change sends a correction to review: those that it cites, or else all."""
     cited = example.cited
@@ -115,14 +127,10 @@ def rebinding(example: RatedExample, changes: Mapping[str, Change]) -> dict[str,
             return {"changes": pairs, "references": None}
     if kept and {id for id, _ in kept} <= set(example.passages) and not cited:  # It is served with its other passages.
         return _UNCHANGED
-    quotation = value.get("quotation")
-    for part in quotation["passages"] if quotation else ():
-        if part["id"] in changes:
-            part.update(id=successors[part["id"]], spans=changes[part["id"]].spans(tuple(part["spans"])))
     references = {
         "passages": [id for id, _ in kept],
         "excerpts": [excerpt for _, excerpt in kept if excerpt],
-        "quotation": quotation,
+        "quotation": example.quotation and _rebound(example.quotation, changes).to_json(),
     }
     fits = len(example.with_references(references).to_bytes()) <= EXAMPLE_BYTES
     return {"changes": pairs, "references": references if kept and fits else None}

@@ -1,18 +1,21 @@
-"""Attaches citations to the sentences of an answer while it streams, by the words that they share with the excerpts."""
+"""Attaches citations to the sentences of an answer while it streams, if an excerpt has all that they say."""
 
 from __future__ import annotations
 
 import re
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from typing import Any, NamedTuple
 
 from dcnr.documents.content.excerpts import Excerpt, Span
+from dcnr.documents.grounding.decisions import continues
 from dcnr.documents.grounding.own_words import without_citations
 from dcnr.documents.language.dates import YEAR, find_dates
-from dcnr.documents.language.detection import FUNCTION_WORDS, reply
+from dcnr.documents.language.detection import FUNCTION_WORDS, language_of, reply
 from dcnr.documents.language.folding import fold_in_place
-from dcnr.documents.language.sentences import sentences
+from dcnr.documents.language.sentences import ITEM, sentences
+from dcnr.documents.language.terms import without_inflection
 from dcnr.documents.language.words import any_of, load
 
 _UNFINISHED = re.compile(r"(?:\s*+\[[\d, ]{0,24}+\]?)++\Z|(?<=[.!?。！？\]])\s+\S{0,12}\Z|\s+\Z")
@@ -21,49 +24,70 @@ _HELD_CHARACTERS = 80
 _SENTENCE_CHARACTERS = 1000
 """Only the end of a longer sentence is read, so that each token takes bounded time."""
 _WORD = re.compile(
-    r"\d+(?:[.,:]\d+)*|[\u0e00-\u0eff\u3041-\u9fff]|(?:[^\W\d_\u0e00-\u0eff\u3041-\u9fff]|[\u0900-\u0963])+"
+    r"\d+(?:[.,:]\d+)*|[a-z]+\d\w*|[€$£\u0e00-\u0eff\u3041-\u9fff]"
+    r"|(?:[^\W\d_\u0e00-\u0eff\u3041-\u9fff]|[\u0900-\u0963])+(?:'t\b)?"
 )
 _NUMBER_FORMATTING = re.compile(r"^0(?=\d)|[.,:]00$|[.,](?=\d{3}\b)")
-_NAME = re.compile(r"(?<=\w )\W{0,3}[A-ZÀ-Þ]\w+")
-"""A capitalized word within a sentence, also in bold or in quotes."""
 _AFTERNOON = re.compile(r"\s?p\.?m\b")
-_STOP_WORDS = frozenset().union(*FUNCTION_WORDS.values(), ("and", "it", "that", "this", "they", "yes", "und"))
-_LISTS = load("citations")
-_DECLINES = re.compile(any_of(_LISTS["declines"]))
-_NUMBERING = re.compile(r"^ *\d\d?[.)] ", re.MULTILINE)
 _NOON = 12
-_SMALL_NUMBERS = {word: str(number) for listed in _LISTS["from_two"] for number, word in enumerate(listed.split(), 2)}
-_STEM_CHARACTERS = 5
-_NUMBER_WEIGHT = 3
-"""Weight of a number other than a year, relative to that of a word."""
-_SUPPORTED_SHARE = 0.4
-"""Share of a sentence's weight that an excerpt must contain to support it."""
-_LABEL_SHARE = 0.6
-"""Share of a sentence's weight that is needed if only an excerpt's title, heading and date have its words."""
-_YEAR = re.compile(YEAR)
+_LISTS = load("citations")
+_FRAMING = frozenset(_LISTS["framing"].split())
+_FUNCTION_WORDS = frozenset().union(*FUNCTION_WORDS.values())
+_ALIKE = {word: group.split()[0] for group in _LISTS["alike"].split(",") for word in group.split()}
+_NEGATION, _REFUSAL = (re.compile(any_of(_LISTS[name])) for name in ("negation", "refusal"))
+_CLAUSE = re.compile(r".+?(?:[,;] |[，；]| (?=but |aber )|\Z)", re.DOTALL)
+_CONJUNCTION = re.compile(r"; | (?:and|but|und|aber) ")
+_LABEL_NUMBER = re.compile(rf"(?!{YEAR}$)[\d.]+")
+"""A number in a title or heading that is no year. It counts sections, and supports no amount."""
+_LEAST_WORDS = 2
+"""Fewer content words, as in a greeting, state nothing."""
 _JOINED_CHARACTERS = 8
 """Supporting words with no more than this between them are marked as one."""
 
 
-class _Word(NamedTuple):
+class Word(NamedTuple):
     stem: str
     span: Span
+    is_content: bool
+    is_negated: bool
+    """Whether its clause denies or forbids something."""
 
 
-class _Evidence:
-    """The words of an excerpt."""
+class Evidence:
+    """What an excerpt states. Each statement is a sentence, with the one that it continues and the one that introduces its list."""
 
     def __init__(self, excerpt: Excerpt) -> None:
         passage = excerpt.passage
-        self.sentences = [list(_words(passage.text, span)) for span in excerpt.spans]
-        label = f"{passage.title}\n{passage.heading}\n{excerpt.date}"
-        text = _NUMBERING.sub("", excerpt.text)
-        self.stems = _stems(f"{label}\n{text}")
-        self._stated = _stems(f"{_without_dates(label)}\n{text}") | set(filter(_YEAR.fullmatch, self.stems))
+        label = _words(f"{passage.title}\n{passage.heading}\n{excerpt.date}")
+        self._label = {word.stem for word in label if not _LABEL_NUMBER.fullmatch(word.stem)}
+        self._statements: list[list[Word]] = []
+        introduction = previous = list[Word]()
+        for start, end in excerpt.spans:
+            sentence = passage.text[start:end]
+            own, is_item = list(_words(sentence, start)), ITEM.match(sentence)
+            self._statements.append(own + (introduction if is_item else previous if continues(sentence) else []))
+            introduction, previous = introduction if is_item else own, own
+        self._stems = self._label | {word.stem for word in chain(*self._statements)}
 
-    def has_numbers(self, sentence: str) -> bool:
-        """Whether the excerpt has all numbers of a sentence. The day and month of its document only count in a date."""
-        return _numbers_of(sentence) <= self.stems and _numbers_of(_without_dates(sentence)) <= self._stated
+    def support(self, claim: Sequence[Word]) -> list[Span]:
+        """Returns the places of a claim's words in the first statement that, with the label, has them all and agrees in negation."""
+        stems, is_negated = {word.stem for word in claim}, any(word.is_negated for word in claim)
+        for statement in self._statements if len(stems) >= _LEAST_WORDS else ():
+            shared = [word for word in statement if word.stem in stems]
+            found, affirmed = {word.stem for word in shared}, {word.stem for word in shared if not word.is_negated}
+            if shared and stems <= found | self._label and is_negated == (affirmed != found):
+                return [word.span for word in shared]
+        return []
+
+    def has_most(self, words: Sequence[Word]) -> bool:
+        return 2 * sum(word.stem in self._stems for word in words) > len(words)
+
+    def contradicts(self, claim: Sequence[Word]) -> bool:
+        """Whether a claim has a number or a negation that the whole excerpt lacks."""
+        denies = any(word.is_negated for word in claim) and not any(
+            word.is_negated for word in chain(*self._statements)
+        )
+        return denies or any(word.stem[0].isdecimal() and word.stem not in self._stems for word in claim)
 
 
 class Citer:
@@ -74,7 +98,7 @@ class Citer:
 
     def __init__(self, excerpts: Sequence[Excerpt], language: str = "") -> None:
         self._excerpts, self._language = excerpts, language
-        self._evidence = list(map(_Evidence, excerpts))
+        self._evidence = list(map(Evidence, excerpts))
         self._marks: dict[int, set[Span]] = defaultdict(set)
         self._told_dates = {""}
         self._line = ""
@@ -132,105 +156,54 @@ class Citer:
         self._sent = max(self._sent, len(line))
 
     def _cite(self, sentence: str) -> str:
-        """Returns the citation of the excerpt that supports a sentence best; '' if none does, if that lacks one of the sentence's
-        numbers, or if all names are invented."""
-        if sentence.endswith((":", "?", "|")) or _declines(sentence) or not self._evidence:
+        """Returns the citation of the first excerpt that supports a sentence, or each of its main clauses; '' if none does."""
+        if sentence.endswith((":", "?", "|")):
             return ""
-        sentence = _NUMBERING.sub("", sentence)
-        weights = _weights(sentence)
-        shared = [sum(weights[stem] for stem in evidence.stems) for evidence in self._evidence]
-        if not max(shared) or max(shared) < _SUPPORTED_SHARE * weights.total():
-            return ""
-        nearest = (index for index, weight in enumerate(shared) if weight == max(shared))
-        best = next((index for index in nearest if self._evidence[index].has_numbers(sentence)), None)
-        names = _stems(" ".join(_NAME.findall(sentence)))
-        invents_names = names and all(names.isdisjoint(evidence.stems) for evidence in self._evidence)
-        if best is None or (invents_names and not _numbers_of(sentence)):
-            return ""
-        marks = list(_supporting(self._evidence[best].sentences, weights))
-        if not marks and shared[best] < _LABEL_SHARE * weights.total():
-            return ""
-        self._marks[best + 1].update(marks)
-        date = self._excerpts[best].date
+        whole, clauses = content_words(sentence), list(map(content_words, _CONJUNCTION.split(sentence)))
+        for number, evidence in enumerate(self._evidence, 1):
+            if all(marks := [evidence.support(whole)]) or all(marks := list(map(evidence.support, clauses))):
+                self._marks[number].update(*marks)
+                return self._citation(number, sentence)
+        return ""
+
+    def _citation(self, number: int, sentence: str) -> str:
+        date = self._excerpts[number - 1].date
         as_of = reply("as_of", self._language).format(date)
         is_told = date in self._told_dates or as_of.casefold() in sentence.casefold()
         self._told_dates.add(date)
-        return f" [{best + 1}]" if is_told else f" [{best + 1}] ({as_of})"
+        return f" [{number}]" if is_told else f" [{number}] ({as_of})"
 
 
-def goes_beyond(answer: str, excerpts: Sequence[Excerpt]) -> bool:
-    """Whether a part of an answer says that the excerpts lack something, or has a number that none of them has."""
-    stated = set[str]().union(*(_Evidence(excerpt).stems for excerpt in excerpts))
-    return _declines(answer) or not _numbers_of(_NUMBERING.sub("", without_citations(answer))) <= stated
+def content_words(text: str) -> list[Word]:
+    """Returns the words that a source must have to support a text: all numbers, names and others but function and framing words."""
+    return [word for word in _words(text) if word.is_content]
 
 
-def has_all_words(question: str, excerpt: Excerpt) -> bool:
-    """Whether one sentence of an excerpt has all content words of a question, and so may well answer it."""
-    asked = _stems(question)
-    return any(asked <= {word.stem for word in words} for words in _Evidence(excerpt).sentences)
+def _words(text: str, offset: int = 0) -> Iterator[Word]:
+    """Yields the words of a text that begins at ``offset`` of its passage, without an item's number. A date has one spelling."""
+    folded, dates, item = fold_in_place(text), find_dates(text), ITEM.match(text)
+    ignored = _FRAMING | FUNCTION_WORDS.get(language_of(text), _FUNCTION_WORDS)
+    for clause in _CLAUSE.finditer(folded, item.end() if item else 0):
+        is_negated = bool(_NEGATION.search(clause[0])) != bool(_REFUSAL.search(clause[0]))
+        for match in _WORD.finditer(folded, *clause.span()):
+            word, span = match[0], (offset + match.start(), offset + match.end())
+            date = next((date for date in dates if date.start <= match.start() < date.end), None)
+            if not word[0].isdecimal():
+                stem = _ALIKE.get(word) or without_inflection(without_inflection(word))  # As in "memb-er-s".
+                yield Word(stem, span, not (date or word in ignored or _NEGATION.search(word)), is_negated)
+            elif date:
+                parts = {f"{date.year}": date.year, f"m{date.month}": date.month, f"{date.month}d{date.day}": date.day}
+                yield from (Word(stem, span, True, is_negated) for stem, is_given in parts.items() if is_given)
+            else:
+                yield Word(_number(word, afternoon=bool(_AFTERNOON.match(folded, match.end()))), span, True, is_negated)
 
 
-def _declines(sentence: str) -> bool:
-    return bool(_DECLINES.search(fold_in_place(sentence)))
-
-
-def _weights(text: str) -> Counter[str]:
-    numbers = {stem for stem in _numbers_of(text) if not _YEAR.fullmatch(stem)}
-    return Counter({stem: _NUMBER_WEIGHT if stem in numbers else 1 for stem in _stems(text)})
-
-
-def _numbers_of(text: str) -> set[str]:
-    return {stem for stem in _stems(text) if stem[0].isdecimal()}
-
-
-def _without_dates(text: str) -> str:
-    for mention in reversed(find_dates(text)):
-        text = f"{text[: mention.start]},{text[mention.end :]}"
-    return text
-
-
-def _supporting(candidates: Sequence[Sequence[_Word]], weights: Counter[str]) -> Iterator[Span]:
-    """Yields the shared words of the sentence that shares most, and of each further one that adds more than a word."""
-    left, least = weights.copy(), 1
-    for words in sorted(candidates, key=lambda words: -_shared_weight(words, weights)):
-        if _shared_weight(words, left) >= least:
-            yield from (word.span for word in words if word.stem in weights)
-            for word in words:
-                del left[word.stem]
-            least = 2
-
-
-def _shared_weight(words: Sequence[_Word], weights: Counter[str]) -> int:
-    return sum(weights[stem] for stem in {word.stem for word in words})
-
-
-def _words(text: str, span: Span) -> Iterator[_Word]:
-    for match in _WORD.finditer(fold_in_place(text), *span):
-        if match[0][0].isdecimal():
-            for number in _canonical_numbers(match[0], afternoon=bool(_AFTERNOON.match(match.string, match.end()))):
-                yield _Word(number, match.span())
-        elif match[0] in _SMALL_NUMBERS:
-            yield _Word(_SMALL_NUMBERS[match[0]], match.span())
-        elif match[0] not in _STOP_WORDS:
-            yield _Word(_truncation_stem(match[0]), match.span())
-
-
-def _truncation_stem(word: str) -> str:
-    return word.removesuffix("s")[:_STEM_CHARACTERS]
-
-
-def _canonical_numbers(written: str, *, afternoon: bool) -> list[str]:
-    """Returns a number or time in one spelling, so "7:30" differs from "7". A date gives its three parts."""
+def _number(written: str, *, afternoon: bool) -> str:
+    """Returns a number or time in one spelling, so "7:30" differs from "7"."""
     first, *others = re.split("[.,:]", _NUMBER_FORMATTING.sub("", written))
-    if len(others) > 1:
-        return [part.lstrip("0") or "0" for part in (first, *others)]
     if afternoon and len(first) <= 2 and int(first) < _NOON:
         first = str(int(first) + _NOON)
-    return [".".join([first, *others])]
-
-
-def _stems(text: str) -> set[str]:
-    return {word.stem for word in _words(text, (0, len(text)))}
+    return ".".join([first, *others])
 
 
 def _joined(spans: set[Span]) -> list[list[int]]:

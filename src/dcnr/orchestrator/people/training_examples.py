@@ -8,7 +8,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.people.examples import GATE_PAIRS_MOST, RatedExample
+from dcnr.people.examples import NONE_EVERY, RatedExample
 from dcnr.people.submissions import Submissions
 from dcnr.people.votes import Votes
 
@@ -49,16 +49,17 @@ def has_retracted(submissions: Submissions, dataset: str) -> bool:
 
 async def estimated_size(effects: Effects, submissions: StoredSubmissions) -> dict[str, float]:
     """Estimates from an even sample the ``mean_characters`` of the approved examples with their passages (0 = there are none), and the
-    number of ``gate_examples`` that their dataset derives from them."""
+    number of their ``dataset_examples``: the written answers, and those of the pointer."""
     state = await submissions.fresh()
     ids = [example.id for example in state.approved(state.position) if example.trains]
     texts = await concurrently(effects, submissions.text, ids[:: len(ids) // _SAMPLE + 1])
     sample = [RatedExample.from_bytes(text) for text in texts if text is not None]
     count = max(len(sample), 1)
-    with_excerpts = len(ids) * sum(bool(example.excerpts) for example in sample) // count
+    written = sum(bool(example.written) for example in sample)
+    pointing = sum(bool(example.passages) for example in sample) * (1 + 1 / NONE_EVERY)
     return {
         "mean_characters": sum(map(_characters, sample)) / count,
-        "gate_examples": 2 * min(with_excerpts, GATE_PAIRS_MOST),
+        "dataset_examples": round(len(ids) * (written + pointing) / count),
     }
 
 
