@@ -4,10 +4,11 @@
 //
 // The item, a run, has the `question`, its index `at`, further `fields` of the request, the `answer` so far, the time
 // `movedMs` at which that has last grown, and the error that it `waitsAfter`. If it succeeds, it `replaces` those texts
-// of the messages from `at` on, and deletes their `drafts`.
+// of the messages from `at` on, and deletes their `drafts`. A run with the field `guess` replaces no message: it becomes
+// the `explanation` of the question's answer.
 
 import { complete, EMPTY } from "./completion.js";
-import { announce, conversationOf, runItem, update, useChanges } from "./conversations.js";
+import { announce, conversationOf, runItem, update, updateMessage, useChanges } from "./conversations.js";
 import { draftItem, storage } from "./drafts.js";
 import { reasonOf } from "./failures.js";
 import { key } from "./live.js";
@@ -24,6 +25,7 @@ const failures = new Map();
 export const hasText = (answer) => Boolean(answer.content || answer.reasoning);
 const textsFrom = (chat, at) => chat.messages.slice(at).map(({ content }) => content);
 const turnOf = ({ question, answer }) => [{ role: "user", content: question }, answer];
+const explains = (run) => Boolean(run.fields?.guess);
 const runOf = (item) => leases.get(item)?.run ?? storage.get(item);
 const isExpired = ({ renewedMs }) => Math.abs(Date.now() - renewedMs) > LEASE_MS;
 
@@ -33,7 +35,10 @@ function conclude(me, id, run, answer) {
   const [item, edit] = [runItem(me, id), draftItem(me, `${id}/${at}/text`)];
   const turn = turnOf({ question, answer });
   leases.get(item)?.end();
-  if ((answer.reason || answer.ended === "stopped") && replaces.slice(1).some(Boolean)) {
+  if (explains(run)) {
+    const explanation = hasText(answer) || answer.ended !== "stopped" ? answer : undefined;
+    updateMessage(me, id, at + 1, { content: replaces[1] }, (explained) => ({ ...explained, explanation }));
+  } else if ((answer.reason || answer.ended === "stopped") && replaces.slice(1).some(Boolean)) {
     if (question !== replaces[0]) storage.set(edit, question);
     if (answer.reason) failures.set(item, { reason: answer.reason, message: answer.error });
   } else
@@ -133,8 +138,12 @@ export function startAnswer(me, chat, { question, at, fields, drafts = [] }) {
 // The messages of a conversation with its `run` in them. A retried answer stays until the new one has text.
 function shownMessages({ messages }, run) {
   const earlier = messages[run.at + 1];
+  if (explains(run)) {
+    const explanation = { ...run.answer, writing: true };
+    return messages.map((message) => (message === earlier ? { ...message, explanation } : message));
+  }
   const staysOnScreen = earlier?.content && run.question === run.replaces[0] && !hasText(run.answer);
-  const answer = staysOnScreen ? { ...earlier, superseded: true } : run.answer;
+  const answer = staysOnScreen ? { ...earlier, explanation: undefined, superseded: true } : run.answer;
   return [...messages.slice(0, run.at), ...turnOf({ ...run, answer: { ...answer, writing: true } })];
 }
 

@@ -3,7 +3,7 @@
 
 import { Failure } from "./failures.js";
 import { send, useAction } from "./live.js";
-import { citedNumbers, referencesOf, Source } from "./sources.js";
+import { citedNumbers, referencesOf, Source, usePassages } from "./sources.js";
 import { t } from "./texts.js";
 import { html, useState } from "./vendor/htm-preact.js";
 
@@ -17,7 +17,7 @@ export function withAttached(example, attached) {
   if (!attached.length) return example;
   const entries = (example.passages ?? []).map((id, at) => ({ id, excerpt: example.excerpts?.[at] }));
   let { chosen } = example;
-  for (const one of attached) {
+  for (const one of attached.slice(-EXAMPLE_PASSAGES)) {
     let at = entries.findIndex(({ id }) => id === one.id);
     if (at < 0) at = entries.length;
     if (at === EXAMPLE_PASSAGES) at = entries.findLastIndex((entry) => !attached.includes(entry));
@@ -26,6 +26,24 @@ export function withAttached(example, attached) {
   }
   const excerpts = entries.every((one) => one.excerpt) ? entries.map((one) => one.excerpt) : undefined;
   return { ...example, chosen, passages: entries.map((one) => one.id), excerpts };
+}
+
+// Lets a person tick those passages of `example` that answer its question. `ticked`: their ids.
+export function Ticking({ example, ticked, setTicked }) {
+  const { sources = [] } = usePassages(example);
+  const toggle = (id) => setTicked(ticked.includes(id) ? ticked.filter((other) => other !== id) : [...ticked, id]);
+  const entry = (source) => html`
+    <${Source} key=${source.id} source=${source}>
+      <label class="check">
+        <input type="checkbox" checked=${ticked.includes(source.id)} onChange=${() => toggle(source.id)} />
+        ${t("attach.answers")}
+      </label>
+    <//>`;
+  return html`
+    <details class="preview">
+      <summary>${t("attach.which", { count: ticked.length })}</summary>
+      <ul class="sources">${sources.filter(Boolean).map(entry)}</ul>
+    </details>`;
 }
 
 export function Attaching({ attached, setAttached }) {
@@ -38,7 +56,7 @@ export function Attaching({ attached, setAttached }) {
     search(event.target.elements.query.value);
   }
   function attach(source) {
-    const attachment = { id: source.id, excerpt: referencesOf([source]).excerpts?.[0] };
+    const attachment = { id: source.id, excerpt: referencesOf([source]).excerpts[0] };
     setAttached([...attached.filter(({ id }) => id !== source.id), attachment].slice(-EXAMPLE_PASSAGES));
     setFound(null);
   }

@@ -1,7 +1,8 @@
-// Gets one answer of the model: searches the documents, and streams the completion.
+// Gets one answer: shows what the search quotes, and streams the completion.
 
 import { failure, reasonOf } from "./failures.js";
 import { ask, events, streamed } from "./live.js";
+import { joined, withQuotes } from "./quotes.js";
 import { SILENCE_MS } from "./resuming.js";
 import { following } from "./signals.js";
 import { referencesOf } from "./sources.js";
@@ -20,63 +21,84 @@ export const promptOf = (chat, messages) => [
   ...messages.filter((message, at) => message.content && messages[at + 1]?.content !== ""),
 ];
 
+// An earlier turn, as the person has read it.
+const turnOf = ({ role, content, explanation }) => ({
+  role,
+  content: explanation?.content ? `${content}\n\n${explanation.content}` : content,
+});
+
+// Returns the reply of the search. If that fails, the completion says why.
+function search(messages, signal) {
+  const searching = following(signal);
+  setTimeout(() => searching.abort(), SILENCE_MS);
+  return ask("api/v1/search", { body: { messages, excerpts: true }, signal: searching.signal })
+    .then((reply) => reply.json())
+    .catch(() => ({}));
+}
+
+// Returns the answer that the search's quotes are by themselves.
+function searchedAnswer({ lead_in: leadIn, quotes, sources, indexing }) {
+  const quotation = { passages: quotes.flatMap(({ passages }) => passages), cut: quotes.at(-1).cut };
+  const answer = { ...EMPTY, ...referencesOf(sources), type: "documents", leadIn, quotation };
+  return withQuotes(indexing ? { ...answer, caveat: "indexing" } : answer, quotes);
+}
+
+// Returns the answer that the first `chunk` of a stream begins. `found`: the reply of the search.
+function begun({ sources = [], answer_type: type, setting, correction, generated, lead_in: leadIn, quotes }, found) {
+  const answer = { ...EMPTY, type, setting };
+  if (correction) answer.correction = { question: correction.question, date: correction.date };
+  if (found.indexing) answer.caveat = "indexing";
+  if (generated && !sources.length && found.sources?.length) answer.caveat = "no_room";
+  // Where there are no documents, the answer gets no list of passages, not even an empty one.
+  else if (sources.length || found.documents) Object.assign(answer, referencesOf(sources));
+  if (!quotes?.length) return answer;
+  // Without a model's choice, the lead-in is still the search's.
+  const isSure = type === "documents" && Boolean(found.lead_in) && leadIn !== found.lead_in;
+  return withQuotes({ ...answer, leadIn }, joined(found.quotes ?? [], quotes, isSure));
+}
+
 // Returns `answer` with what one `chunk` of the stream adds.
-function extended(answer, chunk) {
-  const { choices, sources, answer_type: type, setting, correction, citations, quotation } = chunk;
+function extended(answer, { choices, citations, quotation }) {
   const { content = "", reasoning = "" } = choices[0].delta;
-  const next = { ...answer, content: answer.content + content };
+  const next = { ...answer };
+  if (!answer.quotes) next.content += content;
   if (reasoning) next.reasoning = (answer.reasoning ?? "") + reasoning;
-  if (type) next.type = type;
-  if (setting) next.setting = setting;
-  if (correction) next.correction = { question: correction.question, date: correction.date };
   if (citations) next.citations = citations;
   if (quotation) next.quotation = quotation;
-  if (sources?.length === 0 && answer.passages?.length && [undefined, "guess"].includes(type))
-    return { ...next, passages: undefined, excerpts: undefined, caveat: "no_room" };
-  // Where there are no documents, the answer gets no list of passages, not even an empty one.
-  if (sources && (sources.length || answer.passages)) return { ...next, ...referencesOf(sources) };
   return next;
 }
 
-// Returns an empty answer with the best excerpts, which show before the model answers. If this search fails, the
-// completion says why.
-async function withExcerpts(messages, signal) {
-  const searching = following(signal);
-  setTimeout(() => searching.abort(), SILENCE_MS);
-  const found = await ask("api/v1/search", { body: { messages, excerpts: true }, signal: searching.signal })
-    .then((reply) => reply.json())
-    .catch(() => ({}));
-  if (!found.documents) return EMPTY;
-  return { ...EMPTY, ...referencesOf(found.sources), ...(found.indexing && { caveat: "indexing" }) };
-}
-
 // Streams the answer to `messages` into `onAnswer`, and returns it. `fields`: further ones of the request. After a
-// failure that passes, `onBreak` gets its error, and the answer begins anew. Other failures are thrown.
+// failure that passes, `onBreak` gets its error, and the answer begins anew. Other failures are thrown, unless
+// the search has quoted something: that is then the answer, and no machine is awaited.
 export async function complete(chat, messages, fields, { signal, onAnswer, onBreak }) {
   const prompt = promptOf(chat, messages);
   const turns = prompt.filter(({ role }) => role !== "system");
   const body = {
     model: chat.model,
-    messages: prompt.map(({ role, content }) => ({ role, content })),
+    messages: prompt.map(turnOf),
     temperature: chat.temperature,
     chat_template_kwargs: { enable_thinking: Boolean(chat.think) },
     truncation: "auto",
     stream: true,
-    [chat.documents === false ? "community_prompt" : "search_documents"]: true,
+    [chat.documents === false && !fields?.guess ? "community_prompt" : "search_documents"]: true,
     ...fields,
   };
-  const unanswered = body.search_documents ? await withExcerpts(body.messages, signal) : EMPTY;
-  onAnswer(unanswered);
-  return streamed("v1/chat/completions", { body, signal, isAwaited, onBreak }, async (response) => {
-    let [answer, finish] = [unanswered, null];
+  const found = body.search_documents ? await search(body.messages, signal) : {};
+  const searched = found.quotes?.length && !body.guess ? searchedAnswer(found) : null;
+  onAnswer(searched ?? EMPTY);
+  async function read(response) {
+    let answer, finish;
     for await (const chunk of events(response)) {
       if (chunk.error) throw chunk.error;
-      answer = extended(answer, chunk);
+      answer = extended(answer ?? begun(chunk, found), chunk);
       if (chunk.omitted_messages) answer.first = messages.indexOf(turns[chunk.omitted_messages]);
       finish = chunk.choices[0].finish_reason;
       onAnswer(answer);
     }
     if (!finish) throw failure("broken_stream");
     return finish === "length" ? { ...answer, ended: "length" } : answer;
-  });
+  }
+  if (searched) return streamed("v1/chat/completions", { body, signal }, read).catch(() => searched);
+  return streamed("v1/chat/completions", { body, signal, isAwaited, onBreak }, read);
 }

@@ -35,6 +35,9 @@ const OF_A_MESSAGE = {
   type: "string",
   setting: "object",
   correction: "object",
+  leadIn: "string",
+  quotes: "object",
+  explanation: "object", // The model's own words below its quotes, as a message.
 };
 
 const stored = (prefix) =>
@@ -145,8 +148,10 @@ export function useConversations(me) {
 // would be lost, that needs consent: without it, it returns null.
 export function draftsToDiscard(me, chat, at) {
   const drafts = chat.messages.flatMap((_, place) => (place >= at ? draftsOf(me, `${chat.id}/${place}/`) : []));
+  const last = chat.messages.at(-1);
   const ownAnswer =
-    chat.messages.at(-1).rating === "better" || draftsOf(me, `${chat.id}/${chat.messages.length - 1}/`).length > 0;
+    [last.rating, last.explanation?.rating].includes("better") ||
+    draftsOf(me, `${chat.id}/${chat.messages.length - 1}/`).length > 0;
   const loss = at + 2 < chat.messages.length ? t("chat.lose_messages") : ownAnswer && t("chat.lose_answer");
   return loss && !confirm(loss) ? null : drafts;
 }
@@ -182,6 +187,12 @@ function checkedMessage(given, at, where) {
     throw new Error(`${where}: expected "setting" to have "community", "today" and "instructions"`);
   if (correction && !hasTexts(correction, "question", "date"))
     throw new Error(`${where}: expected "correction" to have a "question" and a "date"`);
+  const isQuote = (quote) =>
+    isListOf(quote?.passages, (part) => hasSpans(part) && passages.includes(part.id)) &&
+    (Object.keys(quote).length === 1 || (quote.passages.length && hasTexts(quote, "text", "label", "date")));
+  if (!isListOf(message.quotes ?? [], isQuote))
+    throw new Error(`${where}: expected "quotes" with a "text", a "label", a "date" and the message's "passages"`);
+  if (message.explanation) message.explanation = checkedMessage(message.explanation, at, `${where}, explanation`);
   return message;
 }
 

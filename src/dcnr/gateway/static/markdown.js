@@ -56,7 +56,7 @@ function cite(body, sources) {
       link.replaceWith(
         `${CITATION.test(link.text) ? link.text : `[${link.text}]`} (${link.getAttribute("href") ?? ""})`,
       );
-  // In a quoted list, numbers in brackets are the document's own.
+  // In a quote, numbers in brackets are the document's own.
   const citing = [...body.querySelectorAll(":not(a, a *, code)")].filter((element) => !element.closest("blockquote"));
   for (const node of citing.flatMap((element) => [...element.childNodes]))
     if (node instanceof Text)
@@ -110,5 +110,5 @@ export function Markdown({ text, sources }) {
   }
   return html`
     <div class="markdown" dir="auto" onClick=${onClick} dangerouslySetInnerHTML=${{ __html }} />
-    ${opened && html`<${Cited} source=${opened} onClose=${() => setOpened(null)} />`}`;
+    ${opened && html`<${Cited} sources=${[opened]} onClose=${() => setOpened(null)} />`}`;
 }

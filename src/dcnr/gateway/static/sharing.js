@@ -1,11 +1,11 @@
 // The dialog in which a person sees exactly what a submission shares and with whom, and the display of an example.
 
 import { useWrite } from "./actions.js";
-import { Attaching, withAttached } from "./attaching.js";
+import { Attaching, Ticking, withAttached } from "./attaching.js";
 import { useDraft } from "./drafts.js";
 import { Failure, failure } from "./failures.js";
 import { useRetrying } from "./live.js";
-import { CITATION, Passages, QuotedList, withoutQuotedList } from "./sources.js";
+import { CITATION, ExampleQuotes, Passages, withoutQuotes } from "./sources.js";
 import { useSubmit } from "./submitting.js";
 import { rich, t } from "./texts.js";
 import { html, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
@@ -16,11 +16,21 @@ const ROLES = { system: t("settings.system"), user: t("example.question"), assis
 
 export const publicNotice = ({ chosen }) => (chosen ? t("share.public") : t("share.public_if_corrected"));
 
-// The gateway declines with a fixed sentence, and the community's answer is a person's. The model learns neither.
-export const isGenerated = ({ type }) => !["declined", "correction"].includes(type);
+// A decline without quotes is a fixed sentence, and the community's answer is a person's. The model learns neither.
+export const isLearned = ({ type, quotes }) => Boolean(quotes) || !["declined", "correction"].includes(type);
 
-const Text = ({ label, tone = "", children }) =>
-  html`<div class="said ${tone}"><b>${label}</b><p dir="auto">${children}</p></div>`;
+// `below` follows the text.
+const Text = ({ label, tone = "", below, children }) =>
+  html`<div class="said ${tone}"><b>${label}</b><p dir="auto">${children}</p>${below}</div>`;
+
+// The answers of an example. Its quotes follow the good one, or else the bad one. Of other quotes, it has the lead-in.
+function Answers({ example: { chosen, rejected, quotation, passages } }) {
+  const quotes = quotation && html`<${ExampleQuotes} quotation=${quotation} />`;
+  const leftOut = passages && /[:：]$/.test(rejected) && html`<p class="muted note">${t("example.left_out")}</p>`;
+  return html`
+    ${rejected && html`<${Text} label=${t("example.bad")} tone="bad" below=${(!chosen && quotes) || leftOut}>${rejected}<//>`}
+    ${chosen && html`<${Text} label=${t("example.good")} tone="good" below=${quotes}>${chosen}<//>`}`;
+}
 
 function Setting({ community, today, instructions }) {
   const lines = [community && t("example.community", { community }), t("example.date", { today }), instructions];
@@ -33,10 +43,8 @@ export const Example = ({ example }) =>
     ? html`
       <div class="example">
         ${example.prompt.map(({ role, content }) => html`<${Text} label=${ROLES[role]}>${content}<//>`)}
-        <${Passages} example=${example} />
-        ${example.rejected && html`<${Text} label=${t("example.bad")} tone="bad">${example.rejected}<//>`}
-        ${example.chosen && html`<${Text} label=${t("example.good")} tone="good">${example.chosen}<//>`}
-        ${example.quotation && html`<${QuotedList} quotation=${example.quotation} />`}
+        <${Passages} example=${example} hasQuotes=${Boolean(example.quotation)} />
+        <${Answers} example=${example} />
         ${example.setting && html`<${Setting} ...${example.setting} />`}
       </div>`
     : html`<${Failure} error=${failure("text_lost")} />`;
@@ -129,29 +137,41 @@ function fitted(me, example) {
   return { ...example, prompt };
 }
 
+// Returns `example` with the passages whose ids are `ticked` as its quotes, and with the `attached` ones. Its good answer
+// cites both.
+function withSources(example, ticked, attached) {
+  const own = (example.passages ?? []).map((id, at) => ({ id, excerpt: example.excerpts?.[at] }));
+  const quoted = own.filter(({ id, excerpt }) => excerpt && ticked.includes(id));
+  const cited = withAttached(example, [...quoted, ...attached]);
+  const passages = quoted
+    .filter(({ id }) => cited.passages.includes(id))
+    .map(({ id, excerpt }) => ({ id, spans: excerpt.spans }));
+  return { ...cited, quotation: passages.length && example.chosen ? { passages } : undefined };
+}
+
 // The dialog for a better answer than `example.rejected`, which is kept as the `draft` of that name. `onClose` also
-// gets the corrected example. `initial`: the text to edit. `mayBePublic`: whether the question's author allows that.
-export function Correction({ me, draft, example, initial = example.rejected, mayBePublic, onClose, children }) {
+// gets the corrected example. `isBlank`: the bad answer has no words to edit. `mayBePublic`: whether the question's
+// author allows that.
+export function Correction({ me, draft, example, isBlank = example.quotation, mayBePublic, onClose, children }) {
+  const initial = isBlank ? "" : example.rejected;
   const [better, setBetter] = useDraft(me, draft, initial);
   const [attached, setAttached] = useDraft(me, `${draft}/attached`, []);
   const [isPublic, setPublic] = useDraft(me, `${draft}/public`, example.public);
-  const [keepsList, setKeepsList] = useDraft(me, `${draft}/list`, true);
+  const [ticked, setTicked] = useDraft(me, `${draft}/ticked`, []);
   const ready = !["", example.rejected.trim()].includes(better.trim());
   // A community serves no correction that nobody has reviewed.
   const isServing = mayBePublic && !(me.community && me.approvals === 0);
   const isTooLong = hasLongQuestion(me, example.prompt);
   const canBeServed = isServing && !isTooLong;
   const written = { ...example, chosen: ready ? better.trim() : "", public: canBeServed && isPublic };
-  const hasList = example.quotation && !attached.length;
-  if (!(hasList && keepsList)) written.quotation = undefined;
-  const corrected = fitted(me, withAttached(written, attached));
+  const corrected = fitted(me, withSources(written, ticked, attached));
   function attach(passages) {
     // The citations that are left from the bad answer name the wrong passages.
     if (!attached.length) setBetter(better.replace(DATED_CITATION, ""));
     setAttached(passages);
   }
   function close(reply) {
-    if (reply !== undefined) for (const discard of [setBetter, setAttached, setPublic, setKeepsList]) discard();
+    if (reply !== undefined) for (const discard of [setBetter, setAttached, setPublic, setTicked]) discard();
     onClose(reply, corrected);
   }
   return html`
@@ -161,14 +181,7 @@ export function Correction({ me, draft, example, initial = example.rejected, may
         ${t("share.better")}
         <textarea rows="4" dir="auto" value=${better} onInput=${(event) => setBetter(event.target.value)} />
       </label>
-      ${
-        hasList &&
-        html`
-          <label class="check">
-            <input type="checkbox" checked=${keepsList} onChange=${() => setKeepsList(!keepsList)} />
-            ${t("share.keep_list")}
-          </label>`
-      }
+      ${example.quotation && example.excerpts && html`<${Ticking} ...${{ example, ticked, setTicked }} />`}
       <${Attaching} attached=${attached} setAttached=${attach} />
       ${
         canBeServed &&
@@ -190,9 +203,9 @@ export function Correction({ me, draft, example, initial = example.rejected, may
 // The dialog for a rating of the last of `messages`: good, bad or better. `corrects`: the id of the person's bad
 // rating of it, if there is one.
 export function Rating({ me, draft, messages, rating, corrects, onClose }) {
-  const { type, passages, excerpts, setting, quotation } = messages.at(-1);
-  const content = withoutQuotedList(messages.at(-1).content);
-  const earlier = messages.slice(0, -1).filter((one, at, all) => isGenerated(one) && isGenerated(all[at + 1] ?? {}));
+  const { type, passages, excerpts, setting, quotation, quotes } = messages.at(-1);
+  const content = withoutQuotes(messages.at(-1).content);
+  const earlier = messages.slice(0, -1).filter((one, at, all) => isLearned(one) && isLearned(all[at + 1] ?? {}));
   const answers = earlier.filter((one) => one.role === "assistant");
   // Earlier answers come without their passages, so they would teach the model to cite what it has not read.
   const [whole, setWhole] = useState(
@@ -200,7 +213,7 @@ export function Rating({ me, draft, messages, rating, corrects, onClose }) {
   );
   const prompt = earlier
     .filter((one, at) => whole || one.role === "system" || at === earlier.length - 1)
-    .map(({ role, content }) => ({ role, content: role === "assistant" ? withoutQuotedList(content) : content }));
+    .map(({ role, content }) => ({ role, content: role === "assistant" ? withoutQuotes(content) : content }));
   const example = {
     prompt,
     chosen: "",
@@ -222,7 +235,7 @@ export function Rating({ me, draft, messages, rating, corrects, onClose }) {
       <${Correction}
         ...${{ me, draft, onClose }}
         example=${{ ...example, corrects }}
-        initial=${type === "declined" ? "" : content}
+        isBlank=${Boolean(quotes) || type === "declined"}
         mayBePublic=${prompt.length === 1}
       >
         ${choice}

@@ -8,8 +8,8 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm
 import { documentDate } from "./words.js";
 
 export const CITATION = /(\[\d+(?:, ?\d+)*\])/;
-// A list that the gateway has inserted below an answer, with the line that names its source.
-const QUOTED_LIST = /\n\n(?:>[^\n]*\n)+\n— (?=[^\n]*\[\d\])[^\n]*/;
+// A quote in the text of an answer, with the label "Earlier" above it and its source below.
+const QUOTED = /(?:\n\n\*[^\n*]+\*)?\n\n(?:>[^\n]*\n)+\n— (?=[^\n]*\[\d\])[^\n]*/g;
 const IDS_PER_REQUEST = 50;
 // Sources by id. They are never stored, and loaded again in each view, so that a removal takes effect.
 const known = new Map();
@@ -17,18 +17,13 @@ const wanted = new Set();
 let loading = Promise.resolve();
 addEventListener("hashchange", () => known.clear());
 
-// Returns what conversations and examples keep of sources that have just arrived, which then need no request. Older
-// gateways send no spans.
+// Returns what conversations and examples keep of sources that have just arrived, which then need no request.
 export function referencesOf(sources) {
-  for (const one of sources) known.set(one.id, one);
-  const hasSpans = sources.every((one) => one.spans?.length);
-  return {
-    passages: sources.map((one) => one.id),
-    excerpts: hasSpans ? sources.map(({ spans, date }) => ({ spans, date })) : undefined,
-  };
+  for (const source of sources) known.set(source.id, source);
+  return { passages: sources.map(({ id }) => id), excerpts: sources.map(({ spans, date }) => ({ spans, date })) };
 }
 
-export const withoutQuotedList = (answer) => answer.replace(QUOTED_LIST, "");
+export const withoutQuotes = (answer) => answer.replace(QUOTED, "");
 
 export const citedNumbers = (text) =>
   text.split(CITATION).flatMap((piece, at) => (at % 2 ? piece.match(/\d+/g).map(Number) : []));
@@ -117,13 +112,12 @@ export function Source({ source, number, open = false, quoted = true, children }
 }
 
 // The numbered list of sources. Below the text of an `answer`, only those that it cites show their excerpts, or else
-// the best one. Below a quoted list, none does.
-export function Sources({ sources, answer, open }) {
+// the best one. None does if the answer `hasQuotes`.
+export function Sources({ sources, answer, hasQuotes, open }) {
   if (!sources?.length) return null;
   const cited = citedNumbers(answer ?? "").filter((number) => number <= sources.length);
   function isQuoted(number) {
-    if (answer === undefined) return true;
-    if (QUOTED_LIST.test(answer)) return false;
+    if (hasQuotes || answer === undefined) return !hasQuotes;
     return cited.length ? cited.includes(number) : number === 1;
   }
   return html`
@@ -140,32 +134,38 @@ const includesOmitted = ({ spans, omitted = [] }) =>
   omitted.some(([from, to]) => !spans?.length || spans.some(([start, end]) => start < to && from < end));
 
 // The passages of an example, with a warning if training would use more of them than is shown.
-export function Passages({ example }) {
+export function Passages({ example, hasQuotes }) {
   const { sources, error } = usePassages(example);
   return html`
-    <${Sources} sources=${sources} /><${Failure} error=${error} />
+    <${Sources} sources=${sources} hasQuotes=${hasQuotes} /><${Failure} error=${error} />
     ${sources?.filter(Boolean).some(includesOmitted) && html`<p class="audience">${t("sources.omitted")}</p>`}`;
 }
 
-// The list that follows the answer of an example, which only refers to it.
-export function QuotedList({ quotation: { passages } }) {
+// The quotes that follow the answer of an example, which only refers to them.
+export function ExampleQuotes({ quotation: { passages } }) {
   const { sources = [] } = usePassages({ passages: passages.map(({ id }) => id) });
-  const part = (source, at) =>
-    html`<p class="verbatim" dir="auto">
-      ${source ? html`<${Quotation} source=${{ ...source, spans: passages[at].spans }} />` : t("sources.removed")}
-    </p>`;
-  return html`<div class="said"><b>${t("example.list")}</b>${sources.map(part)}</div>`;
+  const entry = (source, at) =>
+    source
+      ? html`<${Source} source=${{ ...source, spans: passages[at].spans }} />`
+      : html`<li class="muted">${t("sources.removed")}</li>`;
+  return html`<ul class="sources" aria-label=${t("example.quotes")}>${sources.map(entry)}</ul>`;
 }
 
-// The passage that a citation names.
-export function Cited({ source, onClose }) {
+// The passage that a citation names, or the consecutive ones of a quote.
+export function Cited({ sources, onClose }) {
   const dialog = useRef();
-  useLayoutEffect(() => dialog.current.showModal(), []);
+  const [first] = sources;
+  useLayoutEffect(() => {
+    dialog.current.showModal();
+    dialog.current.querySelector("mark")?.scrollIntoView({ block: "nearest" });
+  }, []);
   return html`
     <dialog ref=${dialog} aria-label=${t("sources.passage")} onClose=${onClose}>
-      <h2 dir="auto">${placeOf(source)}</h2>
-      <p class="muted note">${source.name} · <${Dated} date=${source.date} /></p>
-      <p class="passage verbatim" dir="auto" tabindex="0"><${Quotation} source=${source} whole /></p>
+      <h2 dir="auto">${placeOf(first)}</h2>
+      <p class="muted note"><a href="#/documents/${first.id}">${first.name}</a> · <${Dated} date=${first.date} /></p>
+      <p class="passage verbatim" dir="auto" tabindex="0">
+        ${sources.map((source, at) => html`${at > 0 && "\n"}<${Quotation} source=${source} whole />`)}
+      </p>
       <div class="row end">
         <button class="quiet" onClick=${() => dialog.current.close()}>${t("common.close")}</button>
       </div>

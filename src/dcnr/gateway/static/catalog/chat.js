@@ -23,13 +23,12 @@ export default {
   "answer.improve": { en: "Write a better one", de: "Verbessern" },
   "answer.continue": { en: "Continue your answer", de: "Weiterschreiben" },
   "answer.retry": { en: "Retry", de: "Nochmal" },
-  "answer.let_guess": { en: "Let the model guess", de: "Das Modell raten lassen" },
+  "answer.explain": { en: "Explain", de: "Erklären" },
   "answer.ask_model": { en: "Ask the model instead", de: "Stattdessen das Modell fragen" },
-  "answer.guess": {
-    en: "<b>The model's own guess.</b> It may well be wrong.",
-    de: "<b>Das Modell hat geraten.</b> Das kann gut falsch sein.",
+  "answer.generated": {
+    en: "The model's own words, which can be wrong",
+    de: "Worte des Modells, die falsch sein können",
   },
-  "answer.nearest": { en: "The nearest passages:", de: "Am ehesten passen diese Textstellen:" },
   "answer.no_passages": {
     en: "Nothing in the documents fits this question, so the answer is not based on them.",
     de: "In den Dokumenten passt nichts zu dieser Frage. Die Antwort stützt sich also nicht auf sie.",
@@ -45,11 +44,14 @@ export default {
   "answer.reasoning": { en: "Reasoning", de: "Gedankengang" },
   "answer.copy_code": { en: "Copy the code", de: "Code kopieren" },
 
-  "serving.calibrating": {
-    en: "The model is new here. For a few minutes, it may answer even if the documents do not say.",
-    de:
-      "Das Modell ist neu hier. Ein paar Minuten lang antwortet es vielleicht auch dann, wenn in den Dokumenten " +
-      "nichts dazu steht.",
+  "quote.choosing": { en: "The model is looking for the best text…", de: "Das Modell sucht die beste Stelle…" },
+  "quote.chosen": { en: "The model's choice", de: "Wahl des Modells" },
+  "quote.earlier": { en: "Earlier", de: "Früher" },
+  "quote.later": { en: "Later", de: "Später" },
+
+  "serving.quotes_only": {
+    en: "The model is not available now. You can still ask, and get quotes from the documents.",
+    de: "Das Modell ist gerade nicht verfügbar. Du kannst trotzdem fragen und bekommst Zitate aus den Dokumenten.",
   },
   "serving.loading": { en: "The model is loading.", de: "Das Modell wird geladen." },
   "serving.loaded": { en: "The model is loading: {percent} %.", de: "Das Modell wird geladen: {percent} %." },
@@ -174,6 +176,11 @@ export default {
       other: "{count} Textstellen angehängt und in deiner Antwort zitiert.",
     },
   },
+  "attach.which": {
+    en: "Choose the text that answers ({count} chosen)",
+    de: "Passenden Text wählen ({count} gewählt)",
+  },
+  "attach.answers": { en: "This answers it: quote it", de: "Das beantwortet die Frage: zitieren" },
   "attach.find": { en: "Find the right passage", de: "Textstelle finden" },
   "attach.attach": { en: "Attach", de: "Anhängen" },
   "attach.none_found": {
@@ -303,10 +310,6 @@ export default {
   "share.cite": {
     en: "Cite a passage by its number, as in [1].",
     de: "Zitiere eine Textstelle mit ihrer Nummer, zum Beispiel [1].",
-  },
-  "share.keep_list": {
-    en: "Keep the quoted list below the answer",
-    de: "Die zitierte Liste unter der Antwort behalten",
   },
   "share.make_public": {
     en: "Make it the community's answer. The question is clear by itself.",

@@ -199,14 +199,14 @@ export default {
 
   "help.ask": { en: "Ask a question", de: "Eine Frage stellen" },
   "help.question": { en: "When do we meet?", de: "Wann treffen wir uns?" },
-  "help.answer": { en: "On Tuesdays at 7.", de: "Dienstags um 19 Uhr." },
+  "help.answer": { en: "We meet on Tuesdays.", de: "Wir treffen uns dienstags." },
   "help.ask_text": {
     en:
-      "Ask in your own words. The answer comes from your community's documents, and can be wrong: tap a number " +
-      "like <b>[1]</b> to read its source.",
+      "Ask in your own words. The answer quotes your community's documents: check its date, and tap its heading to " +
+      "read on. <b>Explain</b> adds the model's own words, which can be wrong.",
     de:
-      "Frag in deinen eigenen Worten. Die Antwort stammt aus den Dokumenten deiner Community und kann falsch sein: " +
-      "Tippe auf eine Nummer wie <b>[1]</b>, um die Quelle zu lesen.",
+      "Frag in deinen eigenen Worten. Die Antwort zitiert die Dokumente deiner Community: Achte auf das Datum, und " +
+      "tippe zum Weiterlesen auf die Überschrift. <b>Erklären</b> ergänzt Worte des Modells, die falsch sein können.",
   },
   "help.around": { en: "Find your way", de: "Sich zurechtfinden" },
   "help.menu": { en: "Menu", de: "Menü" },

@@ -7,7 +7,8 @@ export default {
   "example.earlier": { en: "Earlier answer", de: "Frühere Antwort" },
   "example.setting": { en: "The model is also told", de: "Das Modell erfährt außerdem" },
   "example.bad": { en: "Bad answer", de: "Schlechte Antwort" },
-  "example.list": { en: "Quoted below the answer, and not learned", de: "Unter der Antwort zitiert und nicht gelernt" },
+  "example.quotes": { en: "Quotes", de: "Zitate" },
+  "example.left_out": { en: "(Quotes followed here.)", de: "(Hier folgten Zitate.)" },
   "example.good": { en: "Good answer", de: "Gute Antwort" },
 
   "documents.passages": {

@@ -43,10 +43,10 @@ const Buttons = ({ listing, onList, onNew }) => html`
     </button>
   <//>`;
 
-// The dialog for a `rating` of the answer with the index `at` in `chat`, as that was when the dialog opened. Once
-// submitted, the rating is noted in the conversation.
-function RateAnswer({ me, chat, at, rating, onClose }) {
-  const seen = chat.messages[at];
+// The dialog for a `rating` of the answer with the index `at` in `chat`, or of its explanation, as that was when the
+// dialog opened. Once submitted, the rating is noted in the conversation.
+function RateAnswer({ me, chat, at, rating, isExplanation, onClose }) {
+  const seen = isExplanation ? chat.messages[at].explanation : chat.messages[at];
   function rated(answer, reply, corrected) {
     const [submission] = reply.submissions;
     if (rating !== "better") return { ...answer, rating, submission };
@@ -55,12 +55,15 @@ function RateAnswer({ me, chat, at, rating, onClose }) {
     return { role, first, content, passages, excerpts, setting, rating, submission };
   }
   function close(reply, corrected) {
-    if (reply) updateMessage(me, chat.id, at, seen, (answer) => rated(answer, reply, corrected));
+    const change = (answer) =>
+      isExplanation ? { ...answer, explanation: rated(seen, reply, corrected) } : rated(answer, reply, corrected);
+    if (reply) updateMessage(me, chat.id, at, chat.messages[at], change);
     onClose();
   }
-  const messages = promptOf(chat, chat.messages.slice(seen.first, at + 1));
+  const messages = promptOf(chat, [...chat.messages.slice(seen.first, at), seen]);
   const corrects = seen.rating === "bad" ? submissionOf(seen) : undefined;
-  return html`<${Rating} ...${{ me, rating, messages, corrects }} draft="${chat.id}/${at}/text" onClose=${close} />`;
+  const draft = `${chat.id}/${at}/${isExplanation ? "explanation" : "text"}`;
+  return html`<${Rating} ...${{ me, draft, rating, messages, corrects }} onClose=${close} />`;
 }
 
 // The open conversation, with the field for its next message. `children` come above that field.
@@ -70,6 +73,7 @@ function Thread({ me, conversations, answering, serving, library, following, onR
   const [text, setText] = useDraft(me, `${isNew ? "new" : chat.id}/next`);
   const first = messages.findLast(({ role, content }) => role === "assistant" && content)?.first;
   const hasDocuments = library.documents > 0 || messages.some(({ passages }) => passages);
+  const canQuote = library.documents > 0 && chat.documents !== false;
 
   function submit(question) {
     following.current = true;
@@ -91,6 +95,11 @@ function Thread({ me, conversations, answering, serving, library, following, onR
     const hasStarted = startAnswer(me, chat, { question: edited ?? chat.messages[at].content, at, fields, drafts });
     if (hasStarted && edited) storage.set(draftItem(me, `${chat.id}/${at}/text`)); // The run has its text.
   }
+  // Has the model add its own words to the answer with the index `at`.
+  function explain(at) {
+    following.current = at === messages.length - 1;
+    startAnswer(me, chat, { question: chat.messages[at - 1].content, at: at - 1, fields: { guess: true } });
+  }
   return html`
     <div class="thread">
       <${Transcript}
@@ -102,13 +111,14 @@ function Thread({ me, conversations, answering, serving, library, following, onR
         failed=${failed}
         following=${following}
         onRedo=${redo}
+        onExplain=${explain}
         onRate=${onRate}
       >
         <${Welcome} me=${me} serving=${serving} onAsk=${askSuggested} />
       <//>
       <div role="status">
         ${run && html`<${AnswerStatus} serving=${serving} run=${run} />`}
-        ${!run && !me.remembered && html`<${Serving} serving=${serving} />`}
+        ${!run && !me.remembered && html`<${Serving} serving=${serving} canQuote=${canQuote} />`}
         <${Failure} error=${storage.error()} />
         ${isWidened(me, serving) && html`<p class="muted note">${readersText(me, serving)}</p>`}
       </div>

@@ -22,7 +22,7 @@ export const Help = () => html`
     <h1>${t("view.help")}</h1>
     <${Topic} title=${t("help.ask")} text=${rich("help.ask_text")}>
       <span class="asked">${t("help.question")}</span>
-      <span class="answered">${t("help.answer")} <span class="control chosen">[1]</span></span>
+      <span class="answered"><q>${t("help.answer")}</q><${Control} chosen>${t("answer.explain")}<//></span>
     <//>
     <${Topic} title=${t("help.around")} text=${rich("help.around_text")}>
       <${NamedIcon} name="chats" label=${t("chat.list")} />

@@ -5,12 +5,13 @@ import { AWAITED } from "../completion.js";
 import { useDraft } from "../drafts.js";
 import { Details, Failure, failure } from "../failures.js";
 import { copy, Markdown } from "../markdown.js";
-import { isGenerated } from "../sharing.js";
+import { Quotes } from "../quotes.js";
+import { isLearned } from "../sharing.js";
 import { Sources, usePassages } from "../sources.js";
 import { rich, t } from "../texts.js";
 import { html, useEffect, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
 import { documentDate } from "../words.js";
-import { ratingText } from "./rated.js";
+import { ratingText, submissionOf } from "./rated.js";
 import { SubmitQuestion } from "./unanswered.js";
 
 const ENDINGS = new Map([
@@ -89,10 +90,10 @@ const isWrong = (message) => message.check?.result === "wrong";
 const isWhole = ({ ended, error, reason, note }) => !(ended || error || reason || OLD_ENDINGS.includes(note));
 
 // The buttons below an answer. `draft`: the name under which a correction is kept.
-function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
+function Actions({ me, draft, message, busy, mayRetry, onRedo, onRate }) {
   const [better] = useDraft(me, draft, null);
   const correctable = message.rating === "bad" || better !== null;
-  const isRatable = isGenerated(message) && !isWrong(message);
+  const isRatable = isLearned(message) && !isWrong(message);
   const ratings = {
     ...(isRatable && isWhole(message) && { good: t("answer.good") }),
     ...(isRatable && { bad: t("answer.bad") }),
@@ -111,27 +112,27 @@ function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
     <div class="actions">
       ${onRate && message.content.trim() && Object.entries(ratings).map(rate)}
       ${message.content && html`<button onClick=${copyAnswer}>${t("common.copy")}</button>`}
-      ${isLast && html`<button disabled=${busy} onClick=${() => onRedo()}>${t("answer.retry")}</button>`}
+      ${mayRetry && html`<button disabled=${busy} onClick=${() => onRedo()}>${t("answer.retry")}</button>`}
     </div>`;
 }
 
-const hasAlternatives = (message) => !isGenerated(message) || message.type === "guess";
-
-// What a person can do about a declined answer, a guess or the community's answer.
-function Alternatives({ me, message, question, busy, onRedo }) {
-  const redo = (text, fields) =>
-    html`<button class="quiet" disabled=${busy} onClick=${() => onRedo(fields)}>${text}</button>`;
-  const corrected = message.type === "correction";
-  return html`
-    <div class="row verdicts note">
-      ${message.type === "declined" && redo(t("answer.let_guess"), { guess: true })}
-      ${corrected && redo(t("answer.ask_model"), { corrections: false })}
-      ${!corrected && !me.nobody && html`<${SubmitQuestion} me=${me} question=${question} />`}
-    </div>`;
+// What a person can do besides rating: have quotes explained, submit an open question, or skip the community's answer.
+function Alternatives({ me, message: { type, quotes, explanation }, question, busy, onRedo, onExplain }) {
+  const button = (text, onClick) => html`<button class="quiet" disabled=${busy} onClick=${onClick}>${text}</button>`;
+  const isOpen = quotes ? !quotes.some(({ chosen }) => chosen) : type === "declined";
+  const buttons = [
+    (quotes || isOpen) && !explanation && button(t("answer.explain"), onExplain),
+    type === "correction" && button(t("answer.ask_model"), () => onRedo({ corrections: false })),
+    isOpen && !me.nobody && html`<${SubmitQuestion} me=${me} question=${question} />`,
+  ];
+  return buttons.some(Boolean) && html`<div class="row verdicts note">${buttons}</div>`;
 }
 
-function Origin({ type, correction }) {
-  if (type === "guess") return html`<p class="origin note">${rich("answer.guess")}</p>`;
+// Says whose words an answer has, unless they are the documents' or the person's own.
+function Origin({ message }) {
+  const { content, quotes, rating, correction } = message;
+  const isGenerated = content && !quotes && isLearned(message) && rating !== "better";
+  if (isGenerated) return html`<p class="origin note">${t("answer.generated")}</p>`;
   if (!correction) return null;
   const question = html`<q dir="auto">${correction.question}</q>`;
   return html`
@@ -140,10 +141,9 @@ function Origin({ type, correction }) {
     </p>`;
 }
 
-// Says how an answer relates to its passages, unless its citations or its origin do.
+// Says how the model's words relate to their passages, unless their citations do.
 function basisOf({ type, passages, citations }) {
-  if (!passages || ["guess", "correction"].includes(type)) return "";
-  if (type === "declined") return passages.length ? t("answer.nearest") : "";
+  if (!passages || ["declined", "correction"].includes(type)) return "";
   if (!passages.length) return t("answer.no_passages");
   return citations?.length === 0 ? t("answer.unsupported") : "";
 }
@@ -158,37 +158,71 @@ function Ending({ message: { content, reasoning, ended, error, reason, note } })
   return html`<${Failure} error=${(error || reason) && failure(reason, error)} />`;
 }
 
-// `failed`: the error of a request that would have replaced the answer. `submission`: the state of its rating.
-// `actions`: the other properties of `Actions` and `Alternatives`.
-export function Answer({ message, failed, submission, ...actions }) {
+// The text of an answer that a model or a person has written. An explanation lists no sources: quotes stand above it.
+function Words({ message, isExplanation }) {
+  const { content, reasoning, passages, quotation, writing } = message;
   const { sources, error } = usePassages(message);
-  const basis = message.content && basisOf(message);
-  const awaited = message.reasoning ? t("answer.thinking") : t("answer.waiting");
+  return html`
+    <${Origin} message=${message} />
+    ${
+      reasoning &&
+      html`
+        <details class="reasoning muted">
+          <summary>${t("answer.reasoning")}</summary><p dir="auto">${reasoning}</p>
+        </details>`
+    }
+    ${
+      content
+        ? html`<${Markdown} text=${content} sources=${passages && (sources ?? [])} />`
+        : writing && html`<p class="muted">${reasoning ? t("answer.thinking") : t("answer.waiting")}</p>`
+    }
+    <${Failure} error=${error} />
+    <${Note} text=${content && basisOf(message)} />
+    ${!isExplanation && html`<${Sources} sources=${sources} answer=${content} hasQuotes=${Boolean(quotation)} />`}`;
+}
+
+// What follows the text of an answer. `failed`: the error of a request that would have replaced it. `submissions`: the
+// states of the conversation's ratings. `actions`: the other properties of `Actions` and `Alternatives`.
+function Footer({ message, failed, submissions, ...actions }) {
+  if (message.superseded) return html`<p class="muted">${t("answer.waiting_again")}</p>`;
+  if (message.writing) return html`<${Note} text=${message.quotes && t("quote.choosing")} />`;
+  return html`
+    ${failed ? html`<${Failure} error=${failed} />` : html`<${Ending} message=${message} />`}
+    <${Note} text=${failed && t("answer.kept")} />
+    <${Alternatives} message=${message} ...${actions} />
+    ${isWrong(message) && html`<p class="note wrong">${rich("check.wrong")}</p>`}
+    <${Note} text=${CAVEATS.get(message.caveat)} />
+    <${Note} text=${message.rating ? ratingText(message, submissions[submissionOf(message)]) : message.note} />
+    <${Actions} message=${message} ...${actions} />`;
+}
+
+// `onRate` also gets whether it is about the explanation. `onRemoved`: as for `Quotes`. `footer`: the other properties
+// of `Footer`.
+export function Answer({ message, draft, failed, isLast, onRate, onRemoved, ...footer }) {
+  const { quotes, explanation } = message;
+  const rate = (isExplanation) => onRate && ((rating) => onRate(rating, isExplanation));
   return html`
     <div class="message assistant">
-      <${Origin} type=${message.type} correction=${message.correction} />
       ${
-        message.reasoning &&
+        quotes
+          ? html`<${Quotes} me=${footer.me} message=${message} onRemoved=${onRemoved} />`
+          : html`<${Words} message=${message} />`
+      }
+      <${Footer} ...${{ ...footer, message, failed }} draft="${draft}/text" mayRetry=${isLast} onRate=${rate(false)} />
+      ${
+        explanation &&
         html`
-          <details class="reasoning muted">
-            <summary>${t("answer.reasoning")}</summary><p dir="auto">${message.reasoning}</p>
-          </details>`
+          <div class="explanation">
+            <${Words} message=${explanation} isExplanation />
+            <${Footer}
+              ...${footer}
+              message=${explanation}
+              draft="${draft}/explanation"
+              mayRetry=${!isWhole(explanation) || !explanation.content}
+              onRedo=${footer.onExplain}
+              onRate=${rate(true)}
+            />
+          </div>`
       }
-      ${
-        message.content
-          ? html`<${Markdown} text=${message.content} sources=${message.passages && (sources ?? [])} />`
-          : message.writing && html`<p class="muted">${awaited}</p>`
-      }
-      ${!message.writing && !failed && html`<${Ending} message=${message} />`}
-      <${Failure} error=${failed || error} />
-      <${Note} text=${failed && t("answer.kept")} />
-      ${message.superseded && html`<p class="muted">${t("answer.waiting_again")}</p>`}
-      <${Note} text=${basis} />
-      <${Sources} sources=${sources} answer=${message.content} />
-      ${hasAlternatives(message) && html`<${Alternatives} message=${message} ...${actions} />`}
-      ${isWrong(message) && html`<p class="note wrong">${rich("check.wrong")}</p>`}
-      <${Note} text=${CAVEATS.get(message.caveat)} />
-      <${Note} text=${message.rating ? ratingText(message, submission) : message.note} />
-      ${!message.writing && html`<${Actions} message=${message} ...${actions} />`}
     </div>`;
 }

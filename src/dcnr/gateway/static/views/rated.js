@@ -9,7 +9,10 @@ const SENTENCES = { pending: t("share.submitted_for_review", { count: 1 }), wait
 export const submissionOf = ({ submission, corrects }) => submission ?? corrects;
 
 // Returns the state of the newest submissions of `messages` by their ids, as far as it is known.
-export const useSubmissions = (me, messages) => useStatuses(messages.map(submissionOf).filter(Boolean), me.remembered);
+export function useSubmissions(me, messages) {
+  const rated = messages.flatMap((message) => [message, message.explanation ?? {}]);
+  return useStatuses(rated.map(submissionOf).filter(Boolean), me.remembered);
+}
 
 // The line below a rated `message`. `submission`: its state, if that is known.
 export function ratingText(message, submission) {

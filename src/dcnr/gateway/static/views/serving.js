@@ -1,7 +1,7 @@
 // What the chat page says while its model loads, is busy, or cannot answer, and why an answer waits.
 
 import { hasText } from "../answering.js";
-import { Failure, failure } from "../failures.js";
+import { Details, Failure, failure } from "../failures.js";
 import { ask } from "../live.js";
 import { BROKEN, SILENCE_MS } from "../resuming.js";
 import { following } from "../signals.js";
@@ -34,7 +34,7 @@ export function useServing(model, waiting, opened) {
       if (stop.signal.aborted) return;
       // A refused poll says nothing about the question, which keeps its place.
       if (state && !(waiting && state.error?.status === 429)) setServing(state);
-      if (waiting || !state?.ready || state.gate === "calibrating") timer = setTimeout(poll, POLL_MS);
+      if (waiting || !state?.ready) timer = setTimeout(poll, POLL_MS);
     }
     timer = setTimeout(poll, waiting ? POLL_MS / 2 : 0);
     return () => {
@@ -53,8 +53,11 @@ export function QueuePlace() {
   return place > 0 && html`${" "}<b>${placeText(place)}</b>`;
 }
 
-export function Serving({ serving, waiting }) {
-  const { ready, error, reason, reason_code, turns, progress = 0, place, gate } = serving;
+// `canQuote`: questions are answered without a model too.
+export function Serving({ serving, waiting, canQuote }) {
+  const { ready, error, reason, reason_code, turns, progress = 0, place } = serving;
+  if (canQuote && (turns || reason || error?.reason === "no_model"))
+    return html`<p class="muted note">${t("serving.quotes_only")}</p><${Details} message=${reason ?? error.message} />`;
   const advice = waiting ? t("serving.keep_open") : t("serving.type_already");
   if (turns) return html`<p class="muted">${t("serving.turns")} ${advice}</p>`;
   if (error?.reason === "offline") return null; // The page's banner says that.
@@ -71,12 +74,12 @@ export function Serving({ serving, waiting }) {
         ${advice}
         <progress value=${progress} aria-label=${t("serving.progress")} />
       </p>`;
-  if (queued) return queued;
-  return gate === "calibrating" && html`<p class="muted">${t("serving.calibrating")}</p>`;
+  return queued;
 }
 
 // Says why the `run` of `useAnswer` has no new text. What the gateway says now counts more than the run's last error.
 export function AnswerStatus({ serving, run: { answer, movedMs, waitsAfter } }) {
+  if (answer.quotes && !waitsAfter) return serving.place > 0 && html`<p>${placeText(serving.place)}</p>`;
   const isStalled = Date.now() - movedMs > STALL_MS;
   if (hasText(answer) && !isStalled && !waitsAfter) return null;
   const because = (text) => html`<p class="muted">${text} ${t("serving.keep_open")}</p>`;

@@ -1,27 +1,39 @@
 // The scrolling list of a conversation's messages on the chat page.
+import { update } from "../conversations.js";
+import { withoutRemoved } from "../quotes.js";
 import { t } from "../texts.js";
 import { html, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
 import { Answer, Question } from "./messages.js";
-import { submissionOf, useSubmissions } from "./rated.js";
+import { useSubmissions } from "./rated.js";
 
 const AT_END_PX = 40;
 
-// The scroll position that follows new text: the end, unless the sources would push the last answer out of sight.
+// The scroll position that follows new text: the end, unless quotes would push their question out of sight, or sources
+// their answer.
 function endOf(log) {
   const end = log.scrollHeight - log.clientHeight;
-  const sources = log.querySelector(".message:last-child .sources");
-  if (!sources) return end;
-  const top = log.scrollTop + sources.getBoundingClientRect().top - log.getBoundingClientRect().top;
-  return Math.min(end, top - log.clientHeight / 3);
+  const topOf = (element) => log.scrollTop + element.getBoundingClientRect().top - log.getBoundingClientRect().top;
+  const last = log.lastElementChild;
+  if (last?.querySelector(".explanation, .failure")) return end;
+  if (last?.querySelector(".quotes"))
+    return Math.min(end, Math.max(topOf(last.previousElementSibling), topOf(last) - log.clientHeight / 3));
+  const sources = last?.querySelector(".sources");
+  return sources ? Math.min(end, topOf(sources) - log.clientHeight / 3) : end;
 }
 
 // `id`: that of the conversation. `first`: the index of the oldest message that the model sees. `following`: a ref that
 // says whether the list scrolls along with new text, which it does until the person scrolls away from its end.
 // `run`, `failed`: those of `useAnswer`. `children` are shown while there are no messages.
-export function Transcript({ me, id, messages, first, run, failed, following, onRedo, onRate, children }) {
+export function Transcript({ me, id, messages, first, run, failed, following, onRedo, onExplain, onRate, children }) {
   const log = useRef();
   const submissions = useSubmissions(me, messages);
-  const follow = () => void (following.current && log.current?.scrollTo(0, endOf(log.current)));
+  const placed = useRef(); // The element with the last quotes, once the list has scrolled to them. They stay there.
+  function follow() {
+    const quotes = log.current?.querySelector(".message:last-child:not(:has(.explanation)) .quotes");
+    const isPlaced = quotes && quotes === placed.current;
+    if (following.current && !isPlaced) log.current?.scrollTo(0, endOf(log.current));
+    placed.current = quotes;
+  }
   useLayoutEffect(follow, [id, messages.length, run?.answer, failed]);
   // A status below the list makes it shorter.
   useLayoutEffect(() => {
@@ -32,25 +44,27 @@ export function Transcript({ me, id, messages, first, run, failed, following, on
   function onScroll({ target }) {
     following.current = endOf(target) - target.scrollTop < AT_END_PX;
   }
+  const forget = (removed) =>
+    update(me, id, (chat) => ({ ...chat, messages: chat.messages.map((message) => withoutRemoved(message, removed)) }));
   function entry(message, at) {
-    const common = { me, message, key: `${id}/${at}`, draft: `${id}/${at}/text`, busy: Boolean(run) };
+    const common = { me, message, key: `${id}/${at}`, busy: Boolean(run) };
     if (message.role !== "user") {
       const isLast = at === messages.length - 1;
-      const rate = !me.nobody && ((rating) => onRate({ at, rating }));
       return html`
         <${Answer}
-          ...${common}
+          ...${{ ...common, isLast, submissions }}
+          draft="${id}/${at}"
           question=${messages[at - 1].content}
-          isLast=${isLast}
           failed=${isLast && failed}
-          submission=${submissions[submissionOf(message)]}
           onRedo=${(fields) => onRedo(at, { fields })}
-          onRate=${rate}
+          onExplain=${() => onExplain(at)}
+          onRate=${!me.nobody && ((rating, isExplanation) => onRate({ at, rating, isExplanation }))}
+          onRemoved=${forget}
         />`;
     }
     return html`
       ${at === first && html`<p class="forgotten muted note">${t("chat.memory")}</p>`}
-      <${Question} ...${common} onEdit=${(edited) => onRedo(at, { edited })} />`;
+      <${Question} ...${common} draft="${id}/${at}/text" onEdit=${(edited) => onRedo(at, { edited })} />`;
   }
   return html`
     <div

@@ -1,0 +1,108 @@
+// An answer that consists of quotes. It has a `leadIn` and `quotes`, in the order in which they have appeared on the
+// page. A quote has the gateway's fields, and is `chosen` if the model is sure of it. Once its document is removed, it
+// only keeps its `passages`.
+
+import { Cited, usePassages } from "./sources.js";
+import { t } from "./texts.js";
+import { html, useEffect, useState } from "./vendor/htm-preact.js";
+import { documentDate } from "./words.js";
+
+const ITEM = /^( *)((?:[-–*+·•◦▪‣☐☑☒]|\(?\w{1,3}\)|(?:\d{1,3}\.)+|[a-z]\.) )?/;
+const CELL_SEPARATOR = " | ";
+
+const isSame = (quote, other) => JSON.stringify(quote.passages) === JSON.stringify(other.passages);
+// "2026-03" is not newer than "2026".
+const isNewer = ({ date }, other) => other.date && date > other.date && !date.startsWith(other.date);
+
+// Returns `answer` with these `quotes`. Its `content` has the form in which the gateway recognizes them in later turns.
+export function withQuotes(answer, quotes) {
+  function written({ text, label, date, passages }) {
+    const numbers = passages.map(({ id }) => `[${answer.passages.indexOf(id) + 1}]`);
+    const source = [label, date && `(${date})`, ...numbers].filter(Boolean).join(" ");
+    return `${text.replace(/^/gm, "> ")}\n\n— ${source}`;
+  }
+  return {
+    ...answer,
+    quotes,
+    content: [answer.leadIn, ...quotes.filter(({ text }) => text).map(written)].join("\n\n"),
+  };
+}
+
+// Returns the quotes of the gateway's answer, with those that are `shown` already in their places. If the model
+// `isSure`, its choice is the first that the search has not shown, or else the one that leads.
+export function joined(shown, quotes, isSure) {
+  const added = quotes.filter((quote) => !shown.some((old) => isSame(old, quote)));
+  const kept = shown.flatMap((old) => quotes.filter((quote) => isSame(old, quote)));
+  const choice = isSure && (added[0] ?? quotes[0]);
+  return [...kept, ...added].map((quote) => (quote === choice ? { ...quote, chosen: true } : quote));
+}
+
+// Returns a message without the text that it has quoted from the passages with the ids `removed`.
+export function withoutRemoved(message, removed) {
+  const left = ({ passages, ...rest }) => ({ passages, ...(!passages.some(({ id }) => removed.includes(id)) && rest) });
+  return message.quotes ? withQuotes(message, message.quotes.map(left)) : message;
+}
+
+// One line of a quote. Its only markup is the mark: a Markdown parser would number items anew, and link addresses.
+function Line({ line }) {
+  const [first, ...rest] = line.replace(/\\(.)|\*\*/g, (_, escaped) => escaped ?? "\n").split("\n");
+  const [start, indent, marker] = ITEM.exec(first);
+  const isRow = !start && line.includes(CELL_SEPARATOR);
+  function styled(piece, at) {
+    const marked = (text) => (at % 2 ? html`<mark>${text}</mark>` : text);
+    // A table's row breaks between its cells.
+    const cell = (text, column) => html`${column > 0 && CELL_SEPARATOR}<span class="cell">${marked(text)}</span>`;
+    return isRow ? piece.split(CELL_SEPARATOR).map(cell) : marked(piece);
+  }
+  return html`
+    <p class=${isRow ? "cells" : "line"} style=${{ "--indent": indent.length }}>
+      ${marker && html`<span class="marker">${marker}</span>`}
+      <span>${[first.slice(start.length), ...rest].map(styled)}</span>
+    </p>`;
+}
+
+// Says how the date of the quote with the index `at` relates to those of the other `quotes`.
+function relationOf(quotes, at) {
+  if (quotes.some((other) => isNewer(other, quotes[at]))) return "earlier";
+  return quotes.slice(0, at).some((above) => isNewer(quotes[at], above)) ? "later" : "";
+}
+
+// The tags of a quote stand on its border, so that they move nothing when they appear.
+function Quote({ quote: { text, label, date, passages, chosen }, relation, onOpen }) {
+  if (!text) return html`<p class="muted note">${t("sources.removed")}</p>`;
+  return html`
+    <figure class="quote ${chosen ? "chosen" : ""} ${relation}">
+      <p class="tags">
+        ${relation && html`<b>${relation === "earlier" ? t("quote.earlier") : t("quote.later")}</b>`}
+        ${chosen && html`<span>${t("quote.chosen")}</span>`}
+      </p>
+      <blockquote dir="auto">${text.split(/\n+/).map((line) => html`<${Line} line=${line} />`)}</blockquote>
+      <figcaption>
+        <a href="#/documents/${passages[0].id}" onClick=${onOpen}><bdi>${label || t("sources.passage")}</bdi></a>
+        ${date && html`<time datetime=${date}>${documentDate(date)}</time>`}
+      </figcaption>
+    </figure>`;
+}
+
+// Stored quotes only appear once the gateway has confirmed their passages, or cannot be asked. `onRemoved` gets the ids
+// of those that are gone.
+export function Quotes({ me, message: { type, leadIn, quotes, writing }, onRemoved }) {
+  const ids = quotes.filter(({ text }) => text).flatMap(({ passages }) => passages.map(({ id }) => id));
+  const { sources, error } = usePassages({ passages: ids });
+  const [opened, setOpened] = useState(null);
+  const removed = sources ? ids.filter((_, at) => !sources[at]) : [];
+  useEffect(() => void (removed.length && onRemoved(removed)), [String(removed)]);
+  const isConfirmed = sources ? !removed.length : writing || error || me.remembered;
+  function entry(quote, at) {
+    function open(event) {
+      if (!sources) return;
+      event.preventDefault();
+      setOpened(quote.passages.map(({ id, spans }) => ({ ...sources[ids.indexOf(id)], marks: spans })));
+    }
+    return html`<${Quote} quote=${quote} relation=${relationOf(quotes, at)} onOpen=${open} />`;
+  }
+  return html`
+    <div class="lead-in ${type === "declined" ? "unsure" : ""}"><p dir="auto">${leadIn}</p></div>
+    <div class="quotes ${isConfirmed ? "" : "unconfirmed"}">${quotes.map(entry)}</div>
+    ${opened && html`<${Cited} sources=${opened} onClose=${() => setOpened(null)} />`}`;
+}
