@@ -5,18 +5,28 @@ import json
 import math
 import os
 import random
+from contextlib import aclosing
 from types import SimpleNamespace
 
 import pytest
 
+from dcnr.answers.library import Library
+from dcnr.answers.search.encoder import DEFAULT_ENCODER, SMALL_ENCODER, Encoder
 from dcnr.answers.search.stored_encoder import fetch_encoder
 from dcnr.client.documents import DocumentRequests
-from dcnr.documents.encoder_pieces import ENCODERS, PIECE_BYTES, piece_key
+from dcnr.documents.encoder_pieces import ENCODERS, PIECE_BYTES, piece_key, pieces_of
 from dcnr.errors import ProtocolError, Refused, Unavailable, Unreachable
 from dcnr.ids import sha256_of
 from dcnr.protocol import messages as m
+from dcnr.roles import hub_weights
+from dcnr.store.backup.archive import Description
+from dcnr.store.folder import FolderStore
 from dcnr.store.mirror import layout
+from tests import hub_server
+from tests.answers import tiny_encoder
+from tests.answers.store import CLUB, Store
 from tests.orchestrator.test_people import Orchestrator
+from tests.waiting import until
 
 CONTENT = random.Random(0).randbytes(3 * PIECE_BYTES + 5)
 SECOND = piece_key(sha256_of(CONTENT[PIECE_BYTES : 2 * PIECE_BYTES]))
@@ -106,3 +116,64 @@ async def test_only_a_complete_encoder_is_listed_and_mirrors_verify_it(file):
         assert reason in client.orchestrator.ask(request).reason
     listed = await client.document_list()
     assert (listed.encoder, listed.encoder_off) == ("", True)
+
+
+@pytest.mark.trial
+async def test_search_goes_on_while_vectors_are_computed_again(tmp_path, monkeypatch):
+    running, folder, store = asyncio.Event(), tmp_path / "search", Store(**CLUB)
+
+    class Held(Encoder):
+        def __init__(self, file, background=False):
+            super().__init__(file, threads=1)
+            self.is_held = background
+
+        async def encode(self, texts):
+            if self.is_held:
+                await running.wait()
+            return await super().encode(texts)
+
+    async def quotes_meanwhile():
+        running.clear()
+        await library.refresh(wait=True)
+        await asyncio.to_thread(until, lambda: library.notice.startswith("0 of 3 passages are found by meaning"))
+        findings = await library.find([{"role": "user", "content": "Who is the treasurer?"}], "2026-01-01")
+        running.set()
+        await library.encoded()
+        assert (library.hybrid, library.notice, len([*folder.glob("vectors-*.sqlite")])) == (True, "", 1)
+        return findings.candidates[0].found.excerpt.text
+
+    monkeypatch.setattr("dcnr.answers.search.embeddings.Encoder", Held)
+    monkeypatch.setattr("dcnr.answers.library._PATIENCE_S", 60)
+    store.set_encoder(tiny_encoder.write_file(tmp_path / "small"))
+    folder.mkdir()
+    (folder / f"vectors-1-{store.encoder[:16]}.sqlite").write_bytes(b"The cache of an earlier version.")
+    async with aclosing(Library(store, folder)) as library:
+        assert "Anna Berg" in await quotes_meanwhile()
+        store.set_encoder(tiny_encoder.write_file(tmp_path / "larger", hidden_size=192))
+        assert "Anna Berg" in await quotes_meanwhile()
+
+
+@pytest.mark.parametrize("has_default", [False, True])
+async def test_a_backup_leaves_out_the_encoder_that_it_has_and_earlier_ones_the_small_one(
+    has_default, tmp_path, monkeypatch
+):
+    store, keys = FolderStore(tmp_path / "store"), {}
+    with hub_server.running(tmp_path / "cache", monkeypatch) as hub:
+        for seed, (name, constant) in enumerate({SMALL_ENCODER: "SMALL", DEFAULT_ENCODER: "DEFAULT"}.items()):
+            hub.add(name, tiny_encoder.write_folder(tmp_path / constant, seed))
+            with tiny_encoder.write_file(tmp_path / "packed", seed).open("rb") as packed:
+                pieces = list(pieces_of(packed))
+            monkeypatch.setattr(hub_weights, f"{constant}_FIRST_PIECE", sha256_of(pieces[0]))
+            keys[name] = {piece_key(sha256_of(piece)) for piece in pieces}
+            if has_default or name == SMALL_ENCODER:
+                for piece in pieces:
+                    await store.create(piece_key(sha256_of(piece)), piece)
+        name, revision, omitted = await hub_weights.encoder_keys(store, None)
+        assert (name, omitted) == (DEFAULT_ENCODER if has_default else SMALL_ENCODER, keys[name])
+
+        restored, named = FolderStore(tmp_path / "restored"), name if has_default else ""
+        description = Description(
+            stores=("a",), complete_unix_s=1, omitted=tuple(omitted), encoder=named, encoder_revision=revision
+        )
+        assert [problem async for problem in hub_weights.download(restored, description, None)] == []
+        assert set(await restored.list(ENCODERS)) == omitted

@@ -1,8 +1,9 @@
-"""How a community gets its encoder, and how documents fare beside version 0.4: real processes, and a local stand-in for the Hub."""
+"""How a community gets its encoder: real processes, and a local stand-in for the Hub."""
 
 import asyncio
 import json
 import re
+import shutil
 import sys
 from contextlib import ExitStack
 
@@ -13,6 +14,8 @@ import dcnr
 from dcnr.answers.search.encoder import DEFAULT_ENCODER
 from dcnr.answers.search.stored_encoder import fetch_encoder
 from dcnr.cli.main import app
+from dcnr.documents.encoder_pieces import PIECE_BYTES
+from dcnr.ids import sha256_of
 from dcnr.roles.client import connect_async
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server
@@ -25,6 +28,7 @@ pytestmark = pytest.mark.trial
 
 
 BY_KEYWORDS = "Search is by keywords. `dcnr documents encoder`"
+TERMS = "Gemma Terms of Use"
 
 
 @pytest.fixture
@@ -75,8 +79,9 @@ def test_the_first_add_offers_the_encoder_and_goes_on_without_it(address, model,
         assert BY_KEYWORDS in run(address, *add)
         run(address, *remove)
         declined = run(address, *add, typed="\n")
-        assert [text for text in (f"{DEFAULT_ENCODER}, about", "[y/N]", BY_KEYWORDS) if text not in declined] == []
-        assert "needs --yes" in run(address, "documents", "encoder", code=2)
+        assert [text for text in (DEFAULT_ENCODER, "about", TERMS, "[y/N]", BY_KEYWORDS) if text not in declined] == []
+        refused = run(address, "documents", "encoder", DEFAULT_ENCODER, code=2)
+        assert ("needs --yes" in refused, TERMS in refused) == (True, True)
         assert (hub.downloads, encoder_of(address)) == ([], "")
 
         run(address, *remove)
@@ -88,6 +93,38 @@ def test_the_first_add_offers_the_encoder_and_goes_on_without_it(address, model,
         run(address, "documents", "encoder", "--off")
         assert "encoder" not in run(address, *add, "--yes")
         assert not encoder_of(address)
+
+
+def test_a_producer_with_the_small_encoder_is_offered_the_default_until_she_has_chosen(
+    address, model, fees, tmp_path, monkeypatch
+):
+    small = tiny_encoder.write_file(tmp_path / "small", seed=1)
+    monkeypatch.setattr("dcnr.cli.documents_encoder.state_folder", lambda: tmp_path / "state")
+    add, offer = ("documents", "add", fees), "A larger encoder"
+
+    def set_small():
+        shutil.rmtree(tmp_path / "state", ignore_errors=True)
+        with dcnr.connect(address) as net:
+            return net.set_encoder(small)
+
+    with hub_server.running(tmp_path / "cache", monkeypatch) as hub:
+        hub.add(DEFAULT_ENCODER, model)
+        id = set_small()
+        assert offer not in run(address, *add, typed="y\n")  # So far, it is an encoder of her own choice.
+        monkeypatch.setattr("dcnr.cli.documents_encoder.SMALL_FIRST_PIECE", sha256_of(small.read_bytes()[:PIECE_BYTES]))
+        assert offer not in run(address, *add, "--yes") + run(address, "status")  # Scripts.
+        assert [offer in run(address, *words, typed="y\n") for words in ([*add, "--yes"], ["status"])] == [True, True]
+        declined = run(address, *add, typed="\n")
+        assert (offer in declined, TERMS in declined) == (True, True)
+        assert offer not in run(address, *add, typed="y\n") + run(address, "status", typed="")
+        assert (hub.downloads, encoder_of(address)) == ([], id)
+
+        set_small()
+        assert "Until then, it is by keywords" in run(address, *add, typed="y\n")
+        assert encoder_of(address) not in ("", id)
+        assert TERMS in run(address, "documents", "encoder", "--yes")
+        run(address, "documents", "encoder", tiny_encoder.write_folder(tmp_path / "chosen", seed=1))
+        assert (encoder_of(address), offer in run(address, "status", typed="")) == (id, False)
 
 
 def test_an_impossible_date_is_a_usage_error(address):

@@ -9,9 +9,11 @@ import pytest
 import torch
 from safetensors.numpy import load_file, save_file
 
-from dcnr.answers.search.encoder import SMALL_ENCODER, Encoder
+from dcnr.answers.search.encoder import DEFAULT_ENCODER, SMALL_ENCODER, Encoder
+from dcnr.documents.encoder_pieces import DEFAULT_FIRST_PIECE, SMALL_FIRST_PIECE, pieces_of
 from dcnr.errors import DCNRError
 from dcnr.huggingface.encoder import pack_encoder
+from dcnr.ids import sha256_of
 from dcnr.inference.encoder import EncoderModel
 from dcnr.inference.encoder_file import EMBEDDINGS, EncoderFile
 from dcnr.kernels.target import find_target
@@ -58,9 +60,22 @@ def test_a_tiny_model_matches_transformers_in_the_old_and_new_config_format(tran
     assert least_cosine(theirs, sequences, vectors) == pytest.approx(1, abs=2e-6)
 
 
-@pytest.mark.trial
-def test_the_small_encoder_matches_transformers_within_its_memory(transformers, small_encoder):
-    folder, file = downloaded_folder(SMALL_ENCODER), small_encoder
+@pytest.mark.parametrize(
+    ("name", "fixture", "first_piece", "most_bytes"),
+    [
+        pytest.param(SMALL_ENCODER, "small_encoder", SMALL_FIRST_PIECE, 300e6, marks=pytest.mark.trial),
+        pytest.param(
+            DEFAULT_ENCODER, "default_encoder", DEFAULT_FIRST_PIECE, 450e6, marks=pytest.mark.trial(long=True)
+        ),
+    ],
+    ids=["small", "default"],
+)
+def test_a_real_encoder_matches_transformers_within_its_memory(
+    transformers, request, name, fixture, first_piece, most_bytes
+):
+    folder, file = downloaded_folder(name), request.getfixturevalue(fixture)
+    with file.open("rb") as opened:
+        assert sha256_of(next(pieces_of(opened))) == first_piece
 
     async def encode():
         async with aclosing(Encoder(file)) as encoder:
@@ -68,7 +83,7 @@ def test_the_small_encoder_matches_transformers_within_its_memory(transformers, 
             return vectors, await asyncio.to_thread(lambda: machine.peak_bytes(children_running(str(file))[0].pid))
 
     vectors, peak_bytes = asyncio.run(encode())
-    assert peak_bytes < 300e6
+    assert peak_bytes < most_bytes
     sequences = transformers.AutoTokenizer.from_pretrained(folder)(TEXTS, truncation=True, max_length=1024).input_ids
     theirs = transformers.AutoModel.from_pretrained(folder, dtype=torch.float32)
     assert least_cosine(theirs, sequences, vectors) == pytest.approx(1, abs=1e-3)

@@ -23,6 +23,7 @@ from dcnr.errors import InvalidData, Refused, UnknownName, UsageError
 from dcnr.roles.state import state_folder
 
 if TYPE_CHECKING:
+    from dcnr.answers.search.index import Source
     from dcnr.protocol.messages import DocumentInfo
 
 _ENCODING_S = 30.0
@@ -271,6 +272,16 @@ def _meant[Listed: (DocumentInfo, _Version)](
     return numbered or named or inside
 
 
+def _quoted(source: Source) -> str:
+    """Returns a passage's quote as plain text, with every cut marked."""
+    from dcnr.answers.quotes.quote import Quote
+    from dcnr.documents.content.excerpts import GAP, joined_text
+
+    before, after = Quote((source,)).cuts if source.spans else (False, False)
+    text = joined_text([source.excerpt], marks_ends=False)
+    return " ".join(filter(None, (GAP if before else "", text, GAP if after else "")))
+
+
 @app.command("search")
 def search(
     words: Annotated[list[str], typer.Argument(help="A question, or some words.")],
@@ -279,7 +290,7 @@ def search(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Show the passages that the model would get for a question."""
+    """Show the best quotes for a question, each from another passage. With --json, also the whole passages."""
     import asyncio
 
     from dcnr.answers.library import Library
@@ -308,7 +319,7 @@ def search(
             passage = source.passage
             page = f"page {passage.page}" if passage.page else ""
             place = ", ".join(filter(None, (source.name, source.date, passage.heading, page)))
-            print_result(json, source.to_json() | {"number": number}, f"[{number}] {place}\n{passage.text}\n")
+            print_result(json, source.to_json() | {"number": number}, f"[{number}] {place}\n{_quoted(source)}\n")
         if not sources:
             warn(f"No passage of the {count:,} documents fits.")
 

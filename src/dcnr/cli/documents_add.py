@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.documents_encoder import offer_encoder
+from dcnr.cli.documents_encoder import offer_encoder, offer_larger_encoder
 from dcnr.cli.examples import corrections_note
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import agrees, moment, print_result, warn
@@ -80,9 +80,12 @@ def add(
     name_outdated(document for document in listed.documents if document.lineage not in run.handled)
     name_namesakes(listed.documents)
     readable = any(counts[result] for result in ("added", "replaced", "reread", "unchanged", "kept"))
-    if readable and not listed.encoder and not listed.encoder_off:
+    if readable and not listed.encoder_off:
         with open_client(network) as net:
-            offer_encoder(net, may_ask=not run.by_name and sys.stdin.isatty(), yes=yes)
+            if listed.encoder:
+                offer_larger_encoder(net, may_ask=not yes)
+            else:
+                offer_encoder(net, may_ask=not run.by_name and sys.stdin.isatty(), yes=yes)
     if counts["failed"] or not (readable or counts["removed"]):
         raise typer.Exit(1)
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from dcnr.cli import governor_key
 from dcnr.cli.connection import open_client
+from dcnr.cli.documents_encoder import offer_larger_encoder
 from dcnr.cli.identity import own_key
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show import guests, health, standbys
@@ -42,6 +43,8 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         nodes = net.nodes()
         servers = len(_charter(net).orchestrators) if is_alone_on_bucket(now) else 1
         is_governor = now.keeps_governor_key and own_key() in _charter(net).keys
+        if not (json or now.is_standby):
+            offer_larger_encoder(net, may_ask=False)
     names = Names(nodes, ids=Verbose.on)
     domains = domains_of(now)
     warnings = [

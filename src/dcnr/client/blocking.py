@@ -251,6 +251,7 @@ class Client(Blocking[AsyncClient]):
     retire_document = waits(AsyncClient.retire_document)
     document_history = waits(AsyncClient.document_history)
     set_document_date = waits(AsyncClient.set_document_date)
+    encoder_pieces = waits(AsyncClient.encoder_pieces)
     check_encoder = waits(AsyncClient.check_encoder)
     set_encoder = waits(AsyncClient.set_encoder)
     erasable_people = waits(AsyncClient.erasable_people)

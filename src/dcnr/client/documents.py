@@ -14,7 +14,7 @@ from dcnr.client.ports import Progress
 from dcnr.client.releases import ReleaseRequests
 from dcnr.documents import calls as document_calls
 from dcnr.documents.content.passages import DocumentText, Passage, check_size
-from dcnr.documents.encoder_pieces import manifest_of, pieces_of
+from dcnr.documents.encoder_pieces import hashes_in, manifest_of, pieces_of
 from dcnr.ids import sha256_of
 from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
@@ -104,6 +104,12 @@ class DocumentRequests(ReleaseRequests):
     async def document_list(self) -> m.DocumentList:
         """The approved documents, with the id of the encoder."""
         return await document_calls.list_documents(self)
+
+    async def encoder_pieces(self) -> list[str]:
+        """The hashes of the pieces of the encoder's file; none if search is by keywords."""
+        if not (id := (await self.document_list()).encoder):
+            return []
+        return hashes_in((await self.expect(m.ReadEncoderPiece(sha256=id), m.EncoderPiece)).data)
 
     async def check_encoder(self) -> None:
         """Raise :class:`~dcnr.errors.Refused` if the caller is no producer, or the orchestrator is too old to store an encoder."""

@@ -17,6 +17,10 @@ DELETED_ENCODERS = "releases/deleted-encoders/"
 """Key prefix of the tombstones by which mirrors delete pieces. Each is a JSON list of their keys."""
 PIECE_BYTES = 128 << 10
 """Size of each piece but the last. At 1 Mbit/s, other calls on the connection wait a second behind one."""
+DEFAULT_FIRST_PIECE = "9331f54a5effb0e750cd07fc83b5ecc5b592820ec4da4aaed85973168b2fce29"
+SMALL_FIRST_PIECE = "200285b119360109f4432244d00242ed5f7cafccdefa8df101011f0d23347efc"
+"""Hashes of the first pieces of the default encoder and the small one. A store does not record where its encoder is from, and the id
+depends on the version of Zstandard."""
 
 
 def piece_key(sha256: str) -> str:

@@ -14,7 +14,7 @@ from dcnr.errors import InvalidData
 from dcnr.huggingface.fields import CONFIG, ConfigFields, one_of, read_rope, refusal
 from dcnr.huggingface.small_files import MODULES, POOLING, TOKENIZER, file_in, read_bytes, read_json, read_optional
 from dcnr.huggingface.tokenizer_files import read_tokenizer
-from dcnr.huggingface.weight_files import DTYPES, stored_tensors
+from dcnr.huggingface.weight_files import DTYPES, FileTensor, stored_tensors
 from dcnr.inference.encoder_file import EMBEDDINGS, EncoderConfig, write_encoder
 from dcnr.kernels.matrix import Parameter, Typed
 
@@ -38,7 +38,13 @@ _GLOBAL, _LOCAL = "full_attention", "sliding_attention"
 def pack_encoder(model_folder: Path, target: Path) -> None:
     """Writes the encoder file of a model. Raises :class:`DCNRError` if the model is unsupported or damaged, and ``OSError``."""
     config = read_encoder_config(model_folder)
-    write_encoder(target, config, _weights(model_folder, config), _tokenizer(model_folder, config))
+    tensors = _tensors(model_folder, config)
+
+    def read(name: str) -> Parameter:
+        return Typed(tensors[name].dtype, tensors[name].shape, tensors[name].read())
+
+    # A small server has no memory for all layers at once, least of all while the tokenizer is parsed.
+    write_encoder(target, config, read, _tokenizer(model_folder, config))
 
 
 def read_encoder_config(folder: Path) -> EncoderConfig:
@@ -104,15 +110,15 @@ def _check_pooling(folder: Path) -> None:
         )
 
 
-def _weights(folder: Path, config: EncoderConfig) -> dict[str, Parameter]:
+def _tensors(folder: Path, config: EncoderConfig) -> dict[str, FileTensor]:
     tensors = {name.removeprefix("model."): tensor for name, tensor in stored_tensors(folder)[0].items()}
-    weights: dict[str, Parameter] = {}
+    weights: dict[str, FileTensor] = {}
     for name, shape in (*config.shapes(), (EMBEDDINGS, (config.vocab_size, config.dim))):
         tensor = tensors.get(f"{name}.weight")
         if tensor is None or tensor.shape != shape or tensor.dtype not in DTYPES:
             found = "no tensor" if tensor is None else f"{tensor.dtype} {tensor.shape}"
             raise InvalidData(f"{folder}: {name}.weight: found {found}, expected {one_of(DTYPES)} {shape}")
-        weights[name] = Typed(tensor.dtype, shape, tensor.read())
+        weights[name] = tensor
     return weights
 
 

@@ -6,7 +6,7 @@ import json
 import math
 import mmap
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -71,26 +71,28 @@ class EncoderConfig:
         return np.dtype([("values", "i1", (self.dim // group, group)), ("scales", "<f4", (self.dim // group,))])
 
 
-def write_encoder(target: Path, config: EncoderConfig, weights: Mapping[str, Parameter], tokenizer: bytes) -> None:
-    """Writes an encoder file atomically. Raises ``OSError``, and :class:`ComputeError` unless the weights are finite."""
+def write_encoder(target: Path, config: EncoderConfig, read: Callable[[str], Parameter], tokenizer: bytes) -> None:
+    """Writes an encoder file atomically. ``read`` returns a weight by its name. Raises ``OSError``, and :class:`ComputeError` unless
+    the weights are finite."""
     checksum = 0
     with replacing(target) as file:
-        for part in _parts(config, weights, tokenizer):
+        for part in _parts(config, read, tokenizer):
             file.write(part)
             checksum = zlib.crc32(part, checksum)
         file.write(checksum.to_bytes(_CHECKSUM_BYTES, "little"))
 
 
-def _parts(config: EncoderConfig, weights: Mapping[str, Parameter], tokenizer: bytes) -> Iterator[bytes]:
+def _parts(config: EncoderConfig, read: Callable[[str], Parameter], tokenizer: bytes) -> Iterator[bytes]:
     yield _padded(_MAGIC + json.dumps(asdict(config)).encode() + b"\n")
     for name, shape in config.shapes():
         if len(shape) == 1:
-            yield _padded(read_rows([weights[name]], name).tobytes())
+            yield _padded(read_rows([read(name)], name).tobytes())
         else:
-            matrix = pack([weights[name]], _PRECISION, name)
+            matrix = pack([read(name)], _PRECISION, name)
             yield from (_padded(array.tobytes()) for array in (*matrix.arrays.values(), matrix.columns))
+    embeddings = read(EMBEDDINGS)
     for first in range(0, config.vocab_size, _EMBEDDING_ROWS):
-        rows = read_rows([weights[EMBEDDINGS]], EMBEDDINGS, first, first + _EMBEDDING_ROWS)
+        rows = read_rows([embeddings], EMBEDDINGS, first, first + _EMBEDDING_ROWS)
         records = np.empty(len(rows), config.embedding_dtype)
         records["values"], records["scales"] = quantize(rows.reshape(records["values"].shape), np.int8)
         yield records.tobytes()

@@ -195,7 +195,7 @@ async def write(
         lock(file.fileno(), path.parent, wait=True)
         archive = Archive(file, str(path), progress)
         await archive.begin()
-        revision = "" if hub_weights else await _omit(source.store, archive, tell, progress)
+        encoder, revision = ("", "") if hub_weights else await _omit(source.store, archive, tell, progress)
         is_copy = source.folder is not None and await markers.is_mirror(source.store)
         running = await add_running_sessions(source.store, archive) if is_copy else []
         for problem in await _copy(source, archive):
@@ -208,7 +208,11 @@ async def write(
         omitted = tuple(sorted(archive.omitted))
         await archive.finish(
             Description(
-                stores=source.stores, complete_unix_s=source.complete_unix_s, omitted=omitted, encoder_revision=revision
+                stores=source.stores,
+                complete_unix_s=source.complete_unix_s,
+                omitted=omitted,
+                encoder=encoder,
+                encoder_revision=revision,
             )
         )
         description = await archive.verify()
@@ -229,17 +233,19 @@ def _delete_leftovers(folder: Path, tell: Callable[[str], None]) -> None:
                 tell(f"warning: {path} is an unfinished backup. Delete it, unless another backup is running")
 
 
-async def _omit(store: Store, archive: Archive, tell: Callable[[str], None], progress: Progress | None) -> str:
-    """Leaves the weights of the Hub out of a backup. Returns the revision of the encoder."""
+async def _omit(
+    store: Store, archive: Archive, tell: Callable[[str], None], progress: Progress | None
+) -> tuple[str, str]:
+    """Leaves the weights of the Hub out of a backup. Returns the name and the revision of the encoder."""
     from dcnr.roles import hub_weights
 
-    revision, pieces = "", set[str]()
+    name, revision, pieces = "", "", set[str]()
     try:
-        revision, pieces = await hub_weights.encoder_keys(store, progress)
+        name, revision, pieces = await hub_weights.encoder_keys(store, progress)
     except DCNRError as error:
         tell(f"the encoder stays in the backup, because it cannot be compared with the Hub's: {error}")
     archive.omitted = pieces | await hub_weights.model_keys(store)
-    return revision
+    return name, revision
 
 
 async def _copy(source: Source, archive: Archive) -> list[str]:

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from dcnr.answers.search.encoder import DEFAULT_ENCODER
-from dcnr.documents.encoder_pieces import ENCODERS, piece_key, pieces_of
+from dcnr.answers.search.encoder import DEFAULT_ENCODER, SMALL_ENCODER
+from dcnr.documents.encoder_pieces import DEFAULT_FIRST_PIECE, ENCODERS, SMALL_FIRST_PIECE, piece_key, pieces_of
 from dcnr.errors import CorruptObject, DCNRError, NotFound, ProtocolError
 from dcnr.huggingface import hub, read_pretrained
 from dcnr.huggingface.encoder import pack_encoder
@@ -27,13 +27,15 @@ async def model_keys(store: Store) -> set[str]:
     return {key for release in await _imported(store) for key in _keys(release)}
 
 
-async def encoder_keys(store: Store, progress: hub.Progress | None) -> tuple[str, set[str]]:
-    """Returns the newest revision of the default encoder, and the keys of its pieces that the store has. A store does not record where
-    its encoder is from, so the default one is downloaded and compared. Raises the errors of :func:`~dcnr.huggingface.hub.find`."""
+async def encoder_keys(store: Store, progress: hub.Progress | None) -> tuple[str, str, set[str]]:
+    """Returns the name and the newest revision of the default encoder, or of the small one if the store only has that, and the keys of
+    its pieces that the store has. The encoder is downloaded and compared. Raises the errors of :func:`~dcnr.huggingface.hub.find`."""
     if not (stored := set(await store.list(ENCODERS))):
-        return "", set()
-    found = hub.find(DEFAULT_ENCODER)
-    return found.revision, stored & {piece_key(sha256_of(piece)) for piece in _encoder_pieces(found, progress)}
+        return "", "", set()
+    is_small = piece_key(SMALL_FIRST_PIECE) in stored and piece_key(DEFAULT_FIRST_PIECE) not in stored
+    found = hub.find(SMALL_ENCODER if is_small else DEFAULT_ENCODER)
+    keys = {piece_key(sha256_of(piece)) for piece in _encoder_pieces(found, progress)}
+    return found.name, found.revision, stored & keys
 
 
 async def download(store: Store, description: Description, progress: hub.Progress | None) -> AsyncIterator[str]:
@@ -47,10 +49,11 @@ async def download(store: Store, description: Description, progress: hub.Progres
         except DCNRError as error:
             yield f"the release {release.name} cannot be imported again: {error}"
     if description.encoder_revision and any(key.startswith(ENCODERS) for key in missing):
+        name = description.encoder or SMALL_ENCODER
         try:
-            await _add_encoder(store, description.encoder_revision, missing, progress)
+            await _add_encoder(store, hub.find(name, description.encoder_revision), missing, progress)
         except DCNRError as error:
-            yield f"the encoder {DEFAULT_ENCODER} cannot be imported again: {error}"
+            yield f"the encoder {name} cannot be imported again: {error}"
 
 
 async def _imported(store: Store) -> list[Release]:
@@ -96,8 +99,8 @@ def _converted(release: Release, context: int, progress: hub.Progress | None) ->
     return read_gguf(source, context=context).fetched(progress).lazy_weights()
 
 
-async def _add_encoder(store: Store, revision: str, missing: set[str], progress: hub.Progress | None) -> None:
-    for piece in _encoder_pieces(hub.find(DEFAULT_ENCODER, revision), progress):
+async def _add_encoder(store: Store, model: hub.OnHub, missing: set[str], progress: hub.Progress | None) -> None:
+    for piece in _encoder_pieces(model, progress):
         if (key := piece_key(sha256_of(piece))) in missing:
             await store.create(key, piece)
             missing.remove(key)

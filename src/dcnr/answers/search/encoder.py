@@ -19,7 +19,7 @@ from dcnr.runtime import frames
 
 DEFAULT_ENCODER: Final = "ibm-granite/granite-embedding-311m-multilingual-r2"
 SMALL_ENCODER: Final = "ibm-granite/granite-embedding-97m-multilingual-r2"
-"""The default until version 0.6, which communities and their backups still have."""
+"""The earlier default, which communities and their backups still have."""
 _MODULE: Final = "dcnr.roles.encoder"
 _MOST_THREADS: Final = 4
 _TEXT_CHARACTERS: Final = 16_384

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.documents_encoder import ENCODER_SIZE
+from dcnr.cli.documents_encoder import ENCODER_FACTS
 from dcnr.cli.domain import AcceptTermsOption, AcmeDirectoryOption, DomainOption
 from dcnr.cli.flags import headings, spelled
 from dcnr.cli.founding import questions
@@ -183,7 +183,7 @@ def init(
         plan = _plan(Interview(answers=record.answers, yes=yes), record, accept_terms)
         if not record.done and not yes:
             if plan.documents != NONE:
-                warn(f"Search by meaning also needs an encoder, a download of {ENCODER_SIZE}.")
+                warn(f"Search by meaning also needs an encoder ({ENCODER_FACTS}).")
             _confirm(f"Found {plan.name}, and install its services?", "a founding", "founded")
         record.save()
         try:

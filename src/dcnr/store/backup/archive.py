@@ -55,8 +55,9 @@ class Description:
     """Time up to which the backup has everything; 0 = it was made from a copy that was never complete."""
     omitted: tuple[str, ...] = ()
     """Keys of the weights that were left out, because they can be downloaded. Each contains its object's hash."""
+    encoder: str = ""
     encoder_revision: str = ""
-    """The commit on the Hub of the default encoder, if that was left out."""
+    """The name and the commit on the Hub of an encoder that was left out. A commit without a name is one of the small encoder."""
 
 
 class _Member(NamedTuple):
@@ -154,6 +155,7 @@ class Archive:
                     stores=(str(saved["stores"][0]), *map(str, saved["stores"][1:])),
                     complete_unix_s=int(saved["complete_unix_s"]),
                     omitted=tuple(map(checked, saved["omitted"])),
+                    encoder=str(saved.get("encoder", "")),
                     encoder_revision=str(saved["encoder_revision"]),
                 )
         except EOFError:
