@@ -1,9 +1,11 @@
-"""Turn two public data sets into folders of documents and questions, to measure answers from documents.
+"""Turn public data sets into folders of documents and questions, to measure answers from documents.
 
     python tools/convert_question_sets.py doc2dial_rc_val.csv.zip sets/doc2dial
     python tools/convert_question_sets.py open_retrieval_conversational_machine_reading/data sets/or-sharc
+    python tools/convert_question_sets.py tests/answers/communities/association sets/association --clone protokolle
 
-A file is read as doc2dial, a folder as OR-ShARC. The same source always gives the same set.
+A file is read as doc2dial, a folder as OR-ShARC. With --clone, it is a community's questions, and the clone has its documents.
+The same source always gives the same set.
 
 - doc2dial, by Feng, Wan, Gunasekara, Patel, Joshi and Lastras (EMNLP 2020):
   ``data/doc2dial/v1.0.1/doc2dial_rc_val.csv.zip`` in github.com/doc2dial/sharedtask-dialdoc2021 at ``a4483c53``.
@@ -21,10 +23,12 @@ import csv
 import io
 import json
 import re
+import subprocess
 import zipfile
 from collections import defaultdict
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 SPLITS = ("tune", "test")
 EVIDENCE_LENGTH = 120
@@ -160,14 +164,45 @@ def write_set(folder: Path, documents: list[Document], kind: str, about: dict[st
     (folder / "set.json").write_text(json.dumps(about) + "\n", "utf-8")
 
 
+def convert_community(source: Path, clone: Path, folder: Path) -> None:
+    """Takes the documents from their commit in ``clone``, and replaces each range by its text."""
+    about, texts = json.loads((source / "source.json").read_text("utf-8")), {}
+    for name in about["files"]:
+        command = ["git", "-C", str(clone), "cat-file", "blob", f"{about['commit']}:{name}"]
+        read = subprocess.run(command, stdout=subprocess.PIPE, check=False)
+        if read.returncode:
+            raise SystemExit(f"expected a clone of {about['repository']} with the commit {about['commit']} in {clone}")
+        path = folder / "docs" / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(read.stdout)
+        texts[name] = read.stdout.decode()
+
+    def wordings(ranges: list[dict[str, Any]]) -> list[str]:
+        return [texts[place["file"]][place["start"] : place["end"]] for place in ranges]
+
+    lines = []
+    for row in map(json.loads, (source / "questions.jsonl").read_text("utf-8").splitlines()):
+        evidence = wordings(row.pop("evidence"))
+        row |= {"needs": [evidence] if evidence else [], "outdated": wordings(row.get("outdated", []))}
+        lines.append(json.dumps(row) + "\n")
+    (folder / "questions.jsonl").write_text("".join(lines), "utf-8")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("source", type=Path, help="doc2dial's ZIP file, or OR-ShARC's folder data")
+    parser.add_argument(
+        "source", type=Path, help="doc2dial's ZIP file, OR-ShARC's folder data, or a folder with source.json"
+    )
     parser.add_argument("output", type=Path, help="the folder for docs/, questions.jsonl and set.json")
+    parser.add_argument("--clone", type=Path, help="a clone of the repository that source.json names")
     arguments = parser.parse_args()
     if not arguments.source.exists():
         parser.error(f"{arguments.source} does not exist")
-    if arguments.source.is_dir():
+    if arguments.clone:
+        convert_community(arguments.source, arguments.clone, arguments.output)
+    elif (arguments.source / "source.json").exists():
+        parser.error("a folder with source.json needs --clone")
+    elif arguments.source.is_dir():
         write_set(arguments.output, read_sharc(arguments.source), "conditional", SHARC_ABOUT)
     else:
         write_set(arguments.output, read_doc2dial(arguments.source), "fact", DOC2DIAL_ABOUT)

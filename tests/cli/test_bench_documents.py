@@ -1,18 +1,22 @@
 """``dcnr bench documents`` on question sets, and on a few paragraphs in the format of XQuAD."""
 
 import json
+import re
+import runpy
+import subprocess
 from pathlib import Path
 
 import pytest
 
 import dcnr
-from dcnr.client.evaluation.documents import GatewayAnswer
+from dcnr.client.evaluation.grading import GatewayAnswer
 from dcnr.devtools.bench import documents, documents_meaning, documents_scale
 from dcnr.devtools.bench.documents_questions import question_sets
 from tests import small_qwen3
 from tests.answers import tiny_encoder
 from tests.answers.store import CLUB
 from tests.cli.test_usage import dcnr as command
+from tests.client.test_grading import quoted
 
 CLUBS = Path(__file__).parents[2] / "examples" / "clubs"
 ASKED = {
@@ -52,7 +56,7 @@ def test_it_asks_a_model_and_indexes_at_both_sizes(monkeypatch, folder):
     figures = {one["figure"]: one for one in documents.measure(1, folder, model)}
     searched, plain = (figures[f"answers with the right span, {how} documents"] for how in ("with", "without"))
     assert (searched["value"], searched["unit"], len(plain["samples"])) == (0, "of 2", 2)
-    assert figures["declined answers"]["samples"]["gate"] == "off"
+    assert figures["declined answers"]["samples"]["search"] == "keywords"
     assert figures["500 pages: file"]["value"] > 3 * figures["50 pages: file"]["value"]
 
 
@@ -102,6 +106,33 @@ def test_only_an_unanswerable_question_is_rightly_declined(tmp_path, answer, ans
     assert question_sets(tmp_path, "test")[0].questions == read.questions[1:]
 
 
+def test_the_ranges_of_a_community_become_a_set_that_tells_valid_from_outdated(tmp_path, monkeypatch):
+    new = "Die <b>Miete</b> für unsere Räume in der alten Schule steigt ab dem nächsten Quartal auf **450 €** im Monat."
+    old, clone, source = new.replace("450", "300"), tmp_path / "clone", tmp_path / "source"
+    (clone / "2024").mkdir(parents=True)
+    (clone / "2024" / "März.md").write_bytes(f"# Größe\r\n\r\n{old}\r\n{new}".encode())
+    git = "git", "-C", clone, "-c", "user.name=Ana", "-c", "user.email=ana@club.example", "-c", "core.autocrlf=false"
+    for words in ("init", "-q"), ("add", "."), ("commit", "-qm", "Minutes"):
+        subprocess.run([*git, *words], check=True)
+    (clone / "2024" / "März.md").write_text("A later edit.")
+    start = len("# Größe\r\n\r\n")
+    ranges = [[{"file": "2024/März.md", "start": at, "end": at + len(new)}] for at in (start + len(old) + 2, start)]
+    rent = {"kind": "changed", "question": "Miete?", "evidence": ranges[0], "outdated": ranges[1]}
+    sauna = {"kind": "unanswerable", "question": "Sauna?", "evidence": []}
+    source.mkdir()
+    (source / "source.json").write_text(json.dumps({"repository": "x", "commit": "HEAD", "files": ["2024/März.md"]}))
+    (source / "questions.jsonl").write_text(f"{json.dumps(rent)}\n{json.dumps(sauna)}\n")
+    monkeypatch.setattr("sys.argv", ["convert", str(source), str(tmp_path / "set"), "--clone", str(clone)])
+    runpy.run_path(str(CLUBS.parents[1] / "tools" / "convert_question_sets.py"), run_name="__main__")
+
+    (converted,) = question_sets(tmp_path / "set")
+    changed, unanswerable = converted.questions
+    assert (changed.needs, changed.outdated, unanswerable.needs) == (((new,),), (old,), ())
+    assert (converted.documents / "2024" / "März.md").read_text("utf-8").endswith(new)
+    as_read = [re.sub(r"</?b>|\*", "", text) for text in (new, old, new.replace("450", "999"))]
+    assert [changed.grade(quoted(text)) for text in as_read] == ["right", "wrong", "related"]
+
+
 def test_a_malformed_question_is_named_by_its_line(tmp_path):
     result = command("bench", "documents", str(question_set(tmp_path, TICKET, TICKET | {"right": "("})))
     assert result.exit_code == 2
@@ -124,5 +155,6 @@ def test_it_asks_two_versions_and_withholds_the_evidence(default_encoder, tmp_pa
     }
     assert [figures[f", {side}: whole evidence"]["value"] for side in ("dcnr", "baseline")] == [1, 1]
     assert figures[": time to the whole answer, facts"]["value"] > 0
-    withheld = figures[", dcnr: prompts without the evidence that the gate stops"]
-    assert [row["evidence"] for row in withheld["samples"]] == [False, False]
+    assert [figures[f", {side}: right"]["value"] for side in ("search", "dcnr", "baseline")] == [1, 1, 1]
+    assert "> " in figures[", dcnr: median time to the whole answer"]["answers"][0]["answer"]
+    assert [row["evidence"] for row in figures[", dcnr: unsure without the evidence"]["answers"]] == [False, False]

@@ -32,7 +32,6 @@ def test_cases_run_on_real_pnodes(tmp_path, monkeypatch):
     ]
     assert [line["goal"] for line in lines] == [0.95, 0.95, 0.95, 300, None, 1.5]
     before, after = lines[-2:]
-    assert before["gate"] == "on"
     assert before["answers_of_gpu"] == 0
     assert after["answers_of_gpu"] == len(after["samples"]["seconds"])
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dcnr.client.evaluation.documents import GatewayAnswer
+from dcnr.client.evaluation.grading import GatewayAnswer
 from dcnr.client.evaluation.matching import matches
 
 FEE, WHEN, WHO, DOGS = "What do adults pay?", "When is the training?", "Who is the treasurer?", "Are dogs allowed?"

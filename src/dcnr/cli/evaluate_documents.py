@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict
 from functools import cache
 from statistics import median
+from textwrap import indent
 from typing import Any
 
 from dcnr.cli.gateway import open_keys
 from dcnr.cli.show.output import print_table, printable, say, warn
 from dcnr.cli.show.progress import progress_bar
-from dcnr.client.evaluation.documents import RESULTS, WRONG, Questioner
+from dcnr.client.evaluation.documents import Questioner
+from dcnr.client.evaluation.grading import RELATED, RESULTS, RIGHT, WRONG
+from dcnr.client.evaluation.matching import declines
 from dcnr.client.evaluation.scoring import wait_for_replicas
 from dcnr.client.inference import Answers
 from dcnr.errors import DCNRError
@@ -25,6 +29,9 @@ from dcnr.roles.state import state_folder
 from dcnr.roles.web import address_of, listening
 
 _LISTEN = "127.0.0.1:0"
+_COUNTS = {name: name for name in RESULTS} | {"unsure_right": "right but unsure", "generated": "generated"}
+_WAITS = {"first_quote_s": "first quote", "first_token_s": "first token", "total_s": "whole answer"}
+"""The headings of the columns, by their keys in JSON."""
 
 
 def measure(network: str, model: str, precision: str, questions: Sequence[tuple[str, list[str]]]) -> dict[str, Any]:
@@ -36,28 +43,43 @@ def measure(network: str, model: str, precision: str, questions: Sequence[tuple[
         state = questioner.prepare(progress)
         for number, (question, expected) in enumerate(questions):
             progress(f"asking {model}", number, len(questions))
+            started = time.monotonic()
+            questioner.search([{"role": "user", "content": question}])
+            first_quote_s = time.monotonic() - started
             answer = questioner.ask(question)
             graded = {"question": question, "expected": expected, "result": answer.grade(question, expected)}
-            answers.append(graded | asdict(answer))
+            answers.append(graded | asdict(answer) | {"unsure": answer.unsure, "first_quote_s": first_quote_s})
     asyncio.run(_unload(network, model, precision))
-    counts = {result: sum(one["result"] == result for one in answers) for result in RESULTS}
-    waits = {name: median(one[name] for one in answers) for name in ("first_token_s", "total_s")}
-    return {"name": model, **counts, **waits, **state, "answers": answers}
+    counts = {result: sum(row["result"] == result for row in answers) for result in RESULTS}
+    counts["unsure_right"] = sum(row["result"] == RIGHT and row["unsure"] and _is_expected(row) for row in answers)
+    counts["generated"] = sum(row["generated"] for row in answers)
+    waits = {name: median(row[name] for row in answers) for name in _WAITS}
+    return {"name": model, **counts, **waits, **state, "gate": "on", "answers": answers}
+
+
+def _is_expected(row: dict[str, Any]) -> bool:
+    return not all(map(declines, row["expected"]))
 
 
 def print_measured(results: Sequence[dict[str, Any]]) -> None:
     rows = []
     for model in results:
-        for one in model["answers"]:
-            if one["result"] == WRONG:
-                say(f"Wrong, {model['name']}: {one['question']}")
-                say(f"  expected:  {' | '.join(one['expected']) or '(the documents do not say)'}")
-                say(f"  answered:  {printable(one['answer'])}\n  documents: {', '.join(one['documents']) or 'none'}\n")
-        waits = (f"{model[name]:.1f} s" for name in ("first_token_s", "total_s"))
-        rows.append((model["name"], *(model[result] for result in RESULTS), *waits, model["gate"]))
-    print_table(("model", *RESULTS, "first token", "whole answer", "gate"), rows)
+        for row in model["answers"]:
+            if row["result"] in (RELATED, WRONG):
+                say(f"{row['result'].capitalize()}, {model['name']}: {row['question']}")
+                say(f"  expected:  {' | '.join(row['expected']) or '(the documents do not say)'}")
+                say(f"  answered:  {_shown(row)}\n  documents: {', '.join(row['documents']) or 'none'}\n")
+        rows.append((model["name"], *(model[name] for name in _COUNTS), *(f"{model[name]:.1f} s" for name in _WAITS)))
+    print_table(("model", *_COUNTS.values(), *_WAITS.values()), rows)
     if notice := results[-1]["notice"]:
         warn(notice)
+
+
+def _shown(row: dict[str, Any]) -> str:
+    """Returns an answer's quotes or text, indented to its column. The links would lead to a gateway that has ended."""
+    quotes = (indent(f"{quote['text']}\n({quote['label']})", "> ") for quote in row["quotes"])
+    lines = ("\n".join(quotes) or row["answer"]).splitlines()
+    return "\n             ".join(printable(line) for line in lines if line)
 
 
 async def _unload(network: str, model: str, precision: str) -> None:

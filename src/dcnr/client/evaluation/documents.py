@@ -1,4 +1,4 @@
-"""Asks a gateway questions about its documents, as the chat page does, and grades the answers."""
+"""Asks a gateway questions about its documents, as the chat page does."""
 
 from __future__ import annotations
 
@@ -9,13 +9,11 @@ from contextlib import closing
 from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException
 from typing import Any
-from urllib.parse import quote
 
-from dcnr.client.evaluation.matching import declines, matches
+from dcnr.client.evaluation.grading import GatewayAnswer
 from dcnr.documents.grounding.own_words import without_citations
 from dcnr.errors import Unavailable, UsageError
 
-RESULTS = RIGHT, WRONG, DECLINED = "right", "wrong", "declined"
 _POLL_S = 0.2
 _PATIENCE_S = 3600.0
 """Longest silence of the gateway, which includes loading a model. The gateway itself gives up on one that makes no progress."""
@@ -29,22 +27,6 @@ Progress = Callable[[str, int, int], None]
 
 def _silent(doing: str, done: int, total: int) -> None:
     pass
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class GatewayAnswer:
-    answer: str
-    """The text without citations."""
-    answer_type: str
-    documents: list[str]
-    first_token_s: float
-    total_s: float
-
-    def grade(self, question: str, expected: Sequence[str]) -> str:
-        """Returns one of :data:`RESULTS`. Without an expected answer, it is right to decline."""
-        if self.answer_type == DECLINED or declines(self.answer):
-            return RIGHT if all(map(declines, expected)) else DECLINED
-        return RIGHT if any(matches(question, one, self.answer) for one in expected) else WRONG
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,18 +47,15 @@ class Questioner:
         return index
 
     def prepare(self, progress: Progress = _silent) -> dict[str, Any]:
-        """Waits for the index, its vectors, the model and its gate. Returns the state of the search and of the gate."""
+        """Waits for the index, its vectors and the model. Returns the state of the search."""
         index = self.wait_for_index(progress)
         progress(f"loading {self.model}", 0, 0)
-        self.ask("Hello", max_tokens=1)
-        while (gate := next(self._call(f"/api/v1/serving?model={quote(self.model)}"))["gate"]) == "calibrating":
-            progress(f"calibrating the gate of {self.model}", 0, 0)
-            time.sleep(_POLL_S)  # noqa: TID251 - the gateway has no event for this
-        return {"search": index["search"], "notice": index["notice"], "gate": gate}
+        self.ask("Hello", max_tokens=1, guess=True)  # Quotes would not wait for a replica.
+        return {"search": index["search"], "notice": index["notice"]}
 
-    def excerpts(self, messages: Sequence[Mapping[str, str]]) -> list[dict[str, Any]]:
-        """Returns the sources whose excerpts a model would get for a conversation."""
-        return list(next(self._call("/api/v1/search", {"messages": messages, "excerpts": True}))["sources"])
+    def search(self, messages: Sequence[Mapping[str, str]]) -> dict[str, Any]:
+        """Returns the search's quotes for a conversation, and the sources whose excerpts a model would get."""
+        return next(self._call("/api/v1/search", {"messages": messages, "excerpts": True}))
 
     def chunks(self, question: str, **fields: Any) -> Iterator[dict[str, Any]]:
         """Yields the chunks of an answer's stream. ``fields`` replace those of the request."""
@@ -98,14 +77,16 @@ class Questioner:
             documents=list(dict.fromkeys(source["name"] for source in members.get("sources", ()))),
             first_token_s=first_token_s,
             total_s=time.monotonic() - started,
+            generated=members.get("generated", True),
+            quotes=members.get("quotes", ()),
         )
 
-    def _call(self, path: str, body: dict[str, Any] | None = None) -> Iterator[dict[str, Any]]:
+    def _call(self, path: str, body: dict[str, Any]) -> Iterator[dict[str, Any]]:
         """Yields the reply, or the chunks of a stream."""
         headers = {"Content-Type": "application/json", "Authorization": f"Bearer {self.key or 'none'}"}
         try:
             with closing(HTTPConnection(self.address, timeout=_PATIENCE_S)) as connection:
-                connection.request("POST" if body else "GET", path, json.dumps(body) if body else None, headers)
+                connection.request("POST", path, json.dumps(body), headers)
                 for line in connection.getresponse():
                     if line.startswith((b"{", b"data: {")):
                         reply = json.loads(line.removeprefix(b"data: "))

@@ -7,13 +7,16 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from statistics import mean
+from typing import Any
 
+from dcnr.answers.quotes.findings import Search
 from dcnr.answers.search.index import Index
 from dcnr.answers.search.query import read_query
-from dcnr.answers.search.ranking import rank
-from dcnr.client.evaluation.documents import DECLINED, Questioner
+from dcnr.client.evaluation.documents import Questioner
+from dcnr.client.evaluation.grading import RIGHT
 from dcnr.devtools.bench import documents_answers
 from dcnr.devtools.bench.documents_adding import adding
 from dcnr.devtools.bench.documents_meaning import encoding, recall
@@ -46,16 +49,19 @@ def _search(file: Path, index: Index) -> Iterator[Figure]:
         index.add((one.name, one.to_bytes()) for one in documents[:count])
         dates = dict.fromkeys(index.documents(), "")
         with index.connect() as db:
-            found[count] = [
-                (name, rank(db, read_query(db, [one["question"]]), dates, limit=3)) for name, one in questions
-            ]
-    *partial, (_, results) = found.items()
+            queries = ((name, read_query(db, [asked["question"]])) for name, asked in questions)
+            found[count] = [(name, Search(db, query, dates, {}, (), None).passages(3)) for name, query in queries]
+    *smaller, (_, results) = found.items()
     right = mean(name in (one.name for one in sources) for name, sources in results)
     yield short_figure(f"{file.stem}: paragraph among the first three", right, "share", None, at_least=0.95)
     yield short_figure(f"{file.stem}: nothing fits", mean(not sources for _, sources in results), "share", None)
-    for count, results in partial:
+    for count, results in smaller:
         wrong = mean(bool(sources) for name, sources in results if int(name) >= half)
         yield short_figure(f"{file.stem}: passages for unrelated questions, {count} documents", wrong, "share", None)
+
+
+def _has_span(question: Any, text: str) -> bool:
+    return any(span["text"].casefold() in text.casefold() for span in question["answers"])
 
 
 def _answers(file: Path, model: str) -> Iterator[Figure]:
@@ -69,12 +75,11 @@ def _answers(file: Path, model: str) -> Iterator[Figure]:
         for search in True, False:
             answers, right, declined = [], 0, 0
             for number in progress(len(drawn), "question {}"):
-                reply = questioner.ask(drawn[number]["question"], max_tokens=100, search_documents=search)
+                fields = {} if search else {"max_tokens": 100, "search_documents": False}
+                reply = questioner.ask(drawn[number]["question"], **fields)
                 answers.append(reply.answer)
-                if reply.answer_type == DECLINED:
-                    declined += 1
-                elif any(span["text"].casefold() in reply.answer.casefold() for span in drawn[number]["answers"]):
-                    right += 1
+                declined += reply.unsure
+                right += reply.grade_by(partial(_has_span, drawn[number])) == RIGHT
             if search:
                 yield figure("declined answers", declined, f"of {len(drawn)}", None, state)
             name = f"answers with the right span, {'with' if search else 'without'} documents"
@@ -85,8 +90,8 @@ def measure(
     rounds: int, folder: Path = Path(), model: str = "", only: str = "", baseline: Path | None = None, split: str = ""
 ) -> Iterator[Figure]:
     if sets := question_sets(folder, split):
-        if only not in ("", "evidence") and not (model and only in ("answers", "gate")):
-            raise UsageError("for question sets, --only takes evidence, or with --model answers or gate")
+        if only not in ("", "evidence", "answers") and not (model and only == "gate"):
+            raise UsageError("for question sets, --only takes evidence or answers, or with --model gate")
         yield from documents_answers.measure(sets, model, only, baseline)
     elif baseline or split:
         raise UsageError(f"--baseline and --split need questions in {folder / QUESTIONS_FILE}, or in a subfolder's")

@@ -1,4 +1,4 @@
-"""``dcnr bench documents FOLDER`` on question sets: whether the evidence reaches the model, its answers, and its gate.
+"""``dcnr bench documents FOLDER`` on question sets: whether the evidence reaches the model, the search's quotes, and the model's answers.
 
 Each version has a network of its own, and is asked over HTTP. The versions take turns for every question, so that other load affects them alike.
 """
@@ -8,14 +8,16 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from statistics import mean
+from statistics import mean, median
 from typing import Any
 
-from dcnr.client.evaluation.documents import DECLINED, RESULTS, RIGHT, Questioner
+from dcnr.client.evaluation.documents import Questioner
+from dcnr.client.evaluation.grading import RESULTS, RIGHT, GatewayAnswer
 from dcnr.devtools.bench.documents_questions import UNANSWERABLE, Question, QuestionSet
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress, ratio
 from dcnr.devtools.bench.serve_load import NAME
@@ -28,7 +30,9 @@ from dcnr.roles.client import connect, connect_async
 
 _ANSWER_TOKENS = 1000
 """Length limit of an answer, which leaves room for a quoted list."""
-_THIS, _BASELINE = "dcnr", "baseline"
+_SEARCH, _THIS, _BASELINE = "search", "dcnr", "baseline"
+
+_Row = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,15 +52,36 @@ class _Contender:
         asyncio.run(_remove_passages(self.version.network, questions))
         self.questioner.wait_for_index()
 
-    def evidence(self, question: Question) -> dict[str, Any]:
+    def evidence(self, question: Question) -> _Row:
         """Returns whether a question's excerpts have its whole evidence, and their estimated tokens with titles and headings."""
-        sources = self.questioner.excerpts(question.messages)
+        sources = self.questioner.search(question.messages)["sources"]
         text = "\n".join(f"{source['title']} {source['heading']}\n{source['excerpt']}" for source in sources)
         return {"question": question.text, "evidence": question.has_evidence(text), "tokens": round(tokens(text))}
 
-    def answer(self, question: Question, max_tokens: int) -> dict[str, Any]:
+    def search(self, question: Question) -> _Row:
+        """Returns the answer of the server alone, which is empty if a model would write it."""
+        started = time.monotonic()
+        found = self.questioner.search(question.messages)
+        seconds, quotes = time.monotonic() - started, found.get("quotes", ())
+        reply = GatewayAnswer(
+            answer="\n\n".join(quote["text"] for quote in quotes),
+            answer_type="documents" if quotes else "declined",
+            documents=list(dict.fromkeys(source["name"] for source in found["sources"])),
+            first_token_s=seconds,
+            total_s=seconds,
+            generated=not quotes,
+            quotes=quotes,
+        )
+        return _graded(question, reply)
+
+    def answer(self, question: Question, max_tokens: int) -> _Row:
         reply = self.questioner.ask(question.text, messages=question.messages, max_tokens=max_tokens)
-        return self.evidence(question) | asdict(reply) | {"kind": question.kind, "result": question.grade(reply)}
+        return self.evidence(question) | _graded(question, reply)
+
+
+def _graded(question: Question, reply: GatewayAnswer) -> _Row:
+    asked = {"question": question.text, "kind": question.kind}
+    return asked | asdict(reply) | {"result": question.grade(reply), "unsure": reply.unsure}
 
 
 async def _remove_passages(network: str, questions: Sequence[Question]) -> None:
@@ -92,7 +117,7 @@ def _copy_vectors(source: Path, target: Path) -> None:
 
 
 def measure(sets: Sequence[QuestionSet], model: str, only: str, baseline: Path | None) -> Iterator[Figure]:
-    """Yields the figures of each set. Without a ``model``, only the evidence is measured."""
+    """Yields the figures of each set. Without a ``model``, only the search is asked."""
     with Testbed() as bed:
         contenders = {_THIS: bed.enter_context(_contender(bed.folder / _THIS, None, model))}
         if baseline:
@@ -100,15 +125,13 @@ def measure(sets: Sequence[QuestionSet], model: str, only: str, baseline: Path |
         for questions in sets:
             for contender in contenders.values():
                 contender.replace_documents(questions.documents)
+                if model and only != "evidence":
+                    contender.questioner.prepare()
             if only in ("", "evidence"):
                 yield from _evidence(questions, contenders)
-            if not model or not any(question.right for question in questions.questions):
-                continue
-            for contender in contenders.values():
-                contender.questioner.prepare()
             if only in ("", "answers"):
-                yield from _answers(questions, contenders)
-            if only in ("", "gate"):
+                yield from _answers(questions, contenders[_THIS], contenders if model else {})
+            if only in ("", "gate") and model:
                 yield from _withheld(questions, contenders[_THIS])
 
 
@@ -121,27 +144,35 @@ def _evidence(questions: QuestionSet, contenders: Mapping[str, _Contender]) -> I
         yield figure(f"{name}: mean size of the excerpts", mean(sizes or [0]), "tokens", None, sizes)
 
 
-def _answers(questions: QuestionSet, contenders: Mapping[str, _Contender]) -> Iterator[Figure]:
-    asked = [question for question in questions.questions if question.right or question.kind == UNANSWERABLE]
-    answers: dict[str, list[dict[str, Any]]] = {side: [] for side in contenders}
+def _answers(questions: QuestionSet, searcher: _Contender, models: Mapping[str, _Contender]) -> Iterator[Figure]:
+    """Asks every question of the search alone, and of each version with its model."""
+    asked = questions.questions
+    answers: dict[str, list[_Row]] = {side: [] for side in (_SEARCH, *models)}
     for number in progress(len(asked), f"{questions.name}: question {{}}"):
-        for side, contender in contenders.items():
+        answers[_SEARCH].append(searcher.search(asked[number]))
+        for side, contender in models.items():
             answers[side].append(contender.answer(asked[number], _ANSWER_TOKENS))
     for side, rows in answers.items():
         name = f"{questions.name}, {side}"
         answerable = [row for row, question in zip(rows, asked, strict=True) if question.needs]
+        unanswerable = [row for row in rows if row["kind"] == UNANSWERABLE]
         for result in RESULTS:
             yield _count(f"{name}: {result}", answerable, "result", result)
-        others = [row for row, question in zip(rows, asked, strict=True) if not question.needs]
-        yield _count(f"{name}: right among unanswerable and general questions", others, "result", RIGHT, all_rows=True)
-        with_evidence = [row for row in rows if row["evidence"]]
-        yield _count(f"{name}: prompts with the evidence that the gate stops", with_evidence, "answer_type", DECLINED)
+        yield _count(f"{name}: generated for questions about the community", answerable + unanswerable, "generated")
+        if side != _SEARCH:
+            yield _count(f"{name}: unsure among right", [row for row in answerable if row["result"] == RIGHT], "unsure")
+            yield _count(f"{name}: unsure among unanswerable", unanswerable, "unsure")
+            general = [row for row in rows if row not in answerable + unanswerable]
+            yield _count(f"{name}: right among general questions", general, "result", RIGHT)
+        seconds = [round(row["total_s"], 3) for row in rows]
+        waited_for = "first quote" if side == _SEARCH else "whole answer"
+        yield figure(f"{name}: median time to the {waited_for}", median(seconds), "s", None, seconds, answers=rows)
     if _BASELINE in answers:
         facts = [number for number, question in enumerate(asked) if question.asks_for_fact]
         for label, numbers in ("facts", facts), ("all questions", range(len(asked))):
-            seconds = {side: [rows[number]["total_s"] for number in numbers] for side, rows in answers.items()}
+            times = {side: [answers[side][number]["total_s"] for number in numbers] for side in models}
             if numbers:
-                yield ratio(f"{questions.name}: time to the whole answer, {label}", seconds, "the baseline's median")
+                yield ratio(f"{questions.name}: time to the whole answer, {label}", times, "the baseline's median")
 
 
 def _withheld(questions: QuestionSet, contender: _Contender) -> Iterator[Figure]:
@@ -149,11 +180,10 @@ def _withheld(questions: QuestionSet, contender: _Contender) -> Iterator[Figure]
     asked = [question for question in questions.questions if question.needs or question.kind == UNANSWERABLE]
     contender.withhold_evidence(asked)
     rows = [contender.answer(asked[number], 1) for number in progress(len(asked), f"{questions.name}: withheld {{}}")]
-    name = f"{questions.name}, {_THIS}: prompts without the evidence that the gate stops"
-    yield _count(name, rows, "answer_type", DECLINED, all_rows=True)
+    yield _count(f"{questions.name}, {_THIS}: unsure without the evidence", rows, "unsure") | {"answers": rows}
 
 
-def _count(name: str, rows: Sequence[Mapping[str, Any]], key: str, value: str, *, all_rows: bool = False) -> Figure:
-    """Returns the number of rows with a value. The samples are these rows, or all of them."""
+def _count(name: str, rows: Sequence[_Row], key: str, value: object = True) -> Figure:
+    """Returns the number of rows with a value, which are the samples."""
     matching = [row for row in rows if row[key] == value]
-    return figure(name, len(matching), f"of {len(rows)}", None, rows if all_rows else matching)
+    return figure(name, len(matching), f"of {len(rows)}", None, matching)

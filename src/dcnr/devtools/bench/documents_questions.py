@@ -6,17 +6,20 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
-from dcnr.client.evaluation.documents import DECLINED, RIGHT, WRONG, GatewayAnswer
-from dcnr.client.evaluation.matching import declines
+from dcnr.client.evaluation.grading import GatewayAnswer
+from dcnr.documents.grounding.intent import asks_for_items
 from dcnr.errors import UsageError
 
 QUESTIONS_FILE = "questions.jsonl"
 UNANSWERABLE = "unanswerable"
-_LIST_KINDS = "list", "howto", "conditional"
+_LIST_KINDS = "list", "howto"
 _NO_LETTERS = re.compile(r"\]\([^)]*\)|https?://\S+|[\W_]")
 """Link targets, punctuation and spaces, in which readers and their versions differ."""
+_LONG_WORDS, _SHARED_WORDS = 12, 0.8
+"""A wording with so many different words is in a text that has all its numbers and this share of its words. Readers drop markup."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,8 +30,10 @@ class Question:
     needs: tuple[tuple[str, ...], ...]
     """The parts of the evidence, each with its alternative wordings; empty = no document has the answer."""
     right: str
-    """A pattern that a right answer matches; '' = answers are not graded."""
+    """A pattern that a right answer in a model's own words matches; '' = those are not graded."""
     wrong: str
+    outdated: tuple[str, ...] = ()
+    """The wordings of earlier figures or rules."""
 
     @property
     def text(self) -> str:
@@ -36,7 +41,7 @@ class Question:
 
     @property
     def asks_for_fact(self) -> bool:
-        return bool(self.needs) and self.kind not in _LIST_KINDS
+        return bool(self.needs) and self.kind not in (*_LIST_KINDS, "conditional")
 
     def has_evidence(self, text: str) -> bool:
         """Whether a text has every part of the evidence."""
@@ -46,18 +51,19 @@ class Question:
         return any(self._parts_in(text))
 
     def _parts_in(self, text: str) -> list[bool]:
-        letters = _letters(text)
-        return [any(_letters(wording) in letters for wording in part) for part in self.needs]
+        return [any(_has(text, wording) for wording in part) for part in self.needs]
 
     def grade(self, reply: GatewayAnswer) -> str:
-        """Returns ``right``, ``wrong`` or ``declined``. It is only right to decline an unanswerable question."""
-        answer = reply.answer.replace("*", "")
-        is_wrong = self.wrong and re.search(self.wrong, answer, re.IGNORECASE)
-        if reply.answer_type != DECLINED and self.right and re.search(self.right, answer, re.IGNORECASE):
-            return WRONG if is_wrong else RIGHT
-        if reply.answer_type == DECLINED or declines(answer):
-            return RIGHT if self.kind == UNANSWERABLE else DECLINED
-        return WRONG
+        """Returns one of :data:`~dcnr.client.evaluation.grading.RESULTS`; '' for a model's own words that no pattern describes."""
+        if self.kind == UNANSWERABLE:
+            return reply.grade_unanswerable()
+        if not reply.generated:
+            asks_for_list = self.kind in _LIST_KINDS or asks_for_items(self.text)
+            return reply.grade_by(self.has_evidence, self._is_wrong, asks_for_list=asks_for_list)
+        return reply.grade_by(partial(_matches, self.right), self._is_wrong) if self.right or reply.unsure else ""
+
+    def _is_wrong(self, text: str) -> bool:
+        return _matches(self.wrong, text) or any(_has(text, wording) for wording in self.outdated)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +95,7 @@ def _read_questions(file: Path, split: str) -> tuple[Question, ...]:
                 needs=tuple(map(tuple, row["needs"])),
                 right=re.compile(row.get("right") or "").pattern,
                 wrong=re.compile(row.get("wrong") or "").pattern,
+                outdated=tuple(row.get("outdated", ())),
             )
         except (ValueError, KeyError, TypeError, re.error) as error:
             raise UsageError(
@@ -99,5 +106,13 @@ def _read_questions(file: Path, split: str) -> tuple[Question, ...]:
     return tuple(questions)
 
 
-def _letters(text: str) -> str:
-    return _NO_LETTERS.sub("", text.casefold())
+def _matches(pattern: str, text: str) -> bool:
+    return bool(pattern and re.search(pattern, text, re.IGNORECASE))
+
+
+def _has(text: str, wording: str) -> bool:
+    wanted, given = (_NO_LETTERS.sub(" ", words.casefold()).split() for words in (wording, text))
+    if "".join(wanted) in "".join(given):
+        return True
+    count, missing = len(set(wanted)), set(wanted).difference(given)
+    return count >= _LONG_WORDS and 1 - len(missing) / count >= _SHARED_WORDS and not any(map(str.isdigit, missing))

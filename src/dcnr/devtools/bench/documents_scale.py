@@ -6,7 +6,7 @@ import asyncio
 import random
 import time
 from collections.abc import Iterator
-from itertools import accumulate
+from itertools import accumulate, batched
 from pathlib import Path
 from statistics import median, quantiles
 from string import ascii_lowercase
@@ -15,7 +15,7 @@ import numpy as np
 import psutil
 
 from dcnr.answers.library import Library
-from dcnr.answers.search.vectors import VectorCache, quantize
+from dcnr.answers.search.vectors import VectorCache, quantize, texts_of
 from dcnr.devtools.bench.documents_sets import numbered_document
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, short_figure
 from dcnr.devtools.bench.processes import call, peak_bytes
@@ -92,16 +92,19 @@ def scale(bed: Testbed) -> Iterator[Figure]:
 
 def scale_with_vectors(bed: Testbed, encoder: Path) -> Iterator[Figure]:
     """Searches 10,000 pages whose cached vectors are random. Questions are really encoded."""
-    network, texts, folder = bed.network(0), zipf_texts(_PASSAGE_WORDS, seed=1), bed.folder / "vectors"
+    network, folder = bed.network(0), bed.folder / "vectors"
+    sentences = (f"{text.capitalize()}." for text in zipf_texts(_PASSAGE_WORDS // _PASSAGE_SENTENCES, seed=1))
+    texts = map(" ".join, batched(sentences, _PASSAGE_SENTENCES, strict=True))
     client, draw = bed.client(network), np.random.default_rng(0)
     cache = VectorCache(folder, client.set_encoder(encoder))
     cache.prepare(())
     with encoder.open("rb") as file:
-        shape = 1 + _PASSAGE_SENTENCES, EncoderFile(file).config.dim
+        dim = EncoderFile(file).config.dim
     for number in range(0, PAGES, _DOCUMENT_PAGES):
         passages = [Passage(title="", text=next(texts)) for _ in range(_DOCUMENT_PAGES * _PAGE_PASSAGES)]
         client.add_document(numbered_document(number, passages))
-        cache.put({one: quantize(draw.standard_normal(shape, np.float32)) for one in passages})
+        shapes = {passage: (len(texts_of(passage)), dim) for passage in passages}
+        cache.put({passage: quantize(draw.standard_normal(shape, np.float32)) for passage, shape in shapes.items()})
     goals = {"median search ms": 150, "p95 search ms": 150, "encoder MB": 300}
     (values,) = call(indexed, network.address, folder)
     for key, value in values.items():

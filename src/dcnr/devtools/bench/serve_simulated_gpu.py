@@ -12,8 +12,6 @@ from typing import Any, Final
 
 import numpy as np
 
-from dcnr.answers.gate.calibration import Calibrations, Threshold
-from dcnr.answers.gate.question import THRESHOLD_MOST
 from dcnr.client.evaluation.documents import Questioner
 from dcnr.devtools.bench.documents_questions import Question, QuestionSet
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress
@@ -45,8 +43,6 @@ _SAMPLING: Final = {"temperature": 0.6, "top_p": 0.95}
 """SmolLM3's defaults. With them, the likeliest token has a probability of about one half, and top-p keeps about 50."""
 SAMPLED_TOKENS, _ANSWER_TOKENS = 1000, 16
 _CONTEXT: Final = 4096
-_GATED_SHARE: Final = 0.75
-"""Share of an answer's prompt that is only cached if the gate has read it: more than the system message."""
 
 
 class ConstantModel(ModelDescription):
@@ -115,38 +111,34 @@ def first_token(model: ConstantModel, club: QuestionSet, rounds: int, *, encoder
         local.pnodes[0].request_stop()
         local.pnodes[0].reap(None)
         bed.client(local).add_release(model, NAME)
-        weights, _, _ = ask(gateway.address, prompt="Hello", max_tokens=1).members["system_fingerprint"].partition("-")
-        # The model could not be calibrated. With this threshold, its gate says Yes.
-        Calibrations(gateway.home / "gate").store(weights, Threshold(-THRESHOLD_MOST))
         adding = "documents", "add", club.documents, *(["--yes"] if encoder else [])
         RunningVersion(local.address, gateway.address, os.environ).run(*adding)
         state = Questioner(gateway.address, NAME).prepare()
-        yield _first_tokens("cpu", _gated_answers(gateway.address, questions[:rounds]), **state)
+        yield _first_tokens("cpu", _pointed_answers(gateway.address, questions[:rounds]), **state)
         joined_at = time.monotonic()
         local.start_pnode(0)
         state |= {"device": await_gpu(local), "after_joining_s": round(time.monotonic() - joined_at)}
-        replies = _gated_answers(gateway.address, questions[rounds:])
+        replies = _pointed_answers(gateway.address, questions[rounds:])
         yield _first_tokens("gpu", replies, at_most=FIRST_TOKEN_GOAL_S, **state)
 
 
-def _gated_answers(address: str, questions: Sequence[Question]) -> list[Reply]:
-    """Asks as the chat page does. Returns the answers that have found most of their prompt in the prefix cache, where the gate left it."""
+def _pointed_answers(address: str, questions: Sequence[Question]) -> list[Reply]:
+    """Asks as the chat page does. Returns the answers whose quotes the model has chosen."""
     replies = []
     for number in progress(len(questions), "question {}"):
         fields = {"messages": questions[number].messages, "max_tokens": _ANSWER_TOKENS, "search_documents": True}
         reply = ask(address, "/v1/chat/completions", **fields, **_SAMPLING)
-        usage = reply.members["usage"]
-        is_gated = usage["prompt_tokens_details"]["cached_tokens"] > _GATED_SHARE * usage["prompt_tokens"]
-        if is_gated and reply.members["answer_type"] == "documents":
+        if not reply.members["generated"] and reply.members["system_fingerprint"]:
             replies.append(reply)
     if not replies:
-        raise ComputeError("no question has passed the gate")
+        raise ComputeError("the model has chosen no quote")
     return replies
 
 
 def _first_tokens(name: str, replies: Sequence[Reply], **more: Any) -> Figure:
     seconds = [round(reply.first_token_s, 3) for reply in replies]
-    samples = {"seconds": seconds, "prompt_tokens": [reply.members["usage"]["prompt_tokens"] for reply in replies]}
     on_gpu = sum(reply.is_from_gpu for reply in replies)
-    against = f"the median of {len(replies)} questions with documents, with search and gate"
-    return figure(f"first_token_with_{name}", median(seconds), "s", against, samples, answers_of_gpu=on_gpu, **more)
+    against = f"the median of {len(replies)} questions with documents, with search and pointer"
+    return figure(
+        f"first_token_with_{name}", median(seconds), "s", against, {"seconds": seconds}, answers_of_gpu=on_gpu, **more
+    )
