@@ -6,9 +6,11 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
+from dcnr.client.evaluation.documents import Questioner
 from dcnr.devtools.bench import learning
 from dcnr.devtools.bench.documents_questions import question_sets
 from dcnr.devtools.bench.learning_week import read_rows
@@ -23,8 +25,8 @@ STYLE = json.loads((WEEK / "club.json").read_bytes())["style"]
 TAUGHT = read_rows(WEEK / "corrections.jsonl") + read_rows(WEEK / "examples.jsonl")
 
 
-def answer(text, kind="documents", result="right", answer_type="documents"):
-    return {"answer": text, "kind": kind, "result": result, "answer_type": answer_type}
+def answer(text, kind="documents", result="right", pointer="surely quoted"):
+    return {"answer": text, "kind": kind, "result": result, "pointer": pointer}
 
 
 def adapter_figures(base, adapter):
@@ -56,13 +58,13 @@ def test_all_taught_answers_have_the_style():
 @pytest.mark.parametrize(
     "text", ["It is EUR 4. Climb safe!", "Hi climber! It is EUR 4.", "Hi climber! It is 4 euros. Climb safe!"]
 )
-def test_the_style_needs_all_rules_and_a_declined_answer_does_not_count(text):
-    answers = [answer(text), answer("Hi climber! EUR 4. Climb safe!"), answer("Not found.", answer_type="declined")]
+def test_the_style_needs_all_rules_and_an_unanswerable_question_does_not_count(text):
+    answers = [answer(text), answer("Hi climber! EUR 4. Climb safe!"), answer("Not found.", "unanswerable")]
     assert adapter_figures([], answers)["house style"] == (0.5, False)
 
 
 def test_the_adapter_must_keep_what_its_base_can_do():
-    base = [answer(""), answer("", "changed", "wrong"), answer("", "unanswerable", answer_type="declined")]
+    base = [answer(""), answer("", "changed", "wrong"), answer("", "unanswerable", pointer="declined")]
     adapter = [answer("", result="wrong"), answer("", "changed", "wrong"), answer("I do not know.", "unanswerable")]
     figures = adapter_figures(base, adapter)
     assert (figures["documents, wrong"], figures["changed, wrong"]) == ((1, False), (1, True))
@@ -70,8 +72,31 @@ def test_the_adapter_must_keep_what_its_base_can_do():
 
 
 def test_an_adapter_that_declines_everything_misses_the_goal():
-    figures = adapter_figures([answer("")], [answer("Not found.", result="declined", answer_type="declined")])
+    figures = adapter_figures([answer("")], [answer("Not found.", result="declined", pointer="declined")])
     assert (figures["documents, wrong"], figures["documents, right"]) == ((0, True), (0, False))
+    assert figures["documents, surely quoted"] == (0, False)
+
+
+@pytest.mark.parametrize(
+    ("answer_type", "quote", "pointer"),
+    [
+        ("documents", "A reminder costs 4 euros.", "surely quoted"),
+        ("documents", "Chalk is free.", "related"),
+        ("declined", "A reminder costs 4 euros.", "declined"),
+    ],
+)
+def test_the_style_is_read_from_own_words_and_the_pointer_from_the_default_answer(answer_type, quote, pointer):
+    def chunks(questioner, question, guess=False, **fields):
+        if guess:
+            yield {"choices": [{"delta": {"content": "Hi climber! EUR 4. [1]"}}], "answer_type": "guess"}
+        else:
+            quotes = [{"text": quote, "relation": ""}]
+            yield {"choices": [], "answer_type": answer_type, "generated": False, "quotes": quotes}
+
+    [question] = (question for question in question_sets(WEEK)[0].questions if "a reminder cost" in question.text)
+    with patch.object(Questioner, "chunks", chunks):
+        graded = learning._graded(Questioner("", "adapter"), question)
+    assert (graded["answer"], graded["result"], graded["pointer"]) == ("Hi climber! EUR 4.", "right", pointer)
 
 
 @pytest.mark.parametrize("file", ["notes.txt", "options.json"])

@@ -1,7 +1,7 @@
 """``dcnr bench learning FOLDER``: whether a week's training makes a community's answers better. ``examples/week`` has such a week.
 
 The adapter is compared with its base, and with the base that the charter's instructions tell the house style. All three are asked after
-some trained facts have changed in the documents.
+some trained facts have changed in the documents: for their own words, which show the style, and for quotes, which show the pointer.
 """
 
 from __future__ import annotations
@@ -9,21 +9,22 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dcnr.client.evaluation.documents import DECLINED, RIGHT, WRONG
+from dcnr.client.evaluation.documents import Questioner
+from dcnr.client.evaluation.grading import DECLINED, RIGHT, WRONG
 from dcnr.devtools.bench.documents_questions import UNANSWERABLE, Question, question_sets
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress
 from dcnr.devtools.bench.learning_week import ADAPTER, BASE, Community, running_community
-from dcnr.documents.grounding.own_words import own_words
 from dcnr.errors import UsageError
 from dcnr.platform.durable import replace_whole
 from dcnr.training.hyperparameters import FAST, Hyperparameters
 
 _CLUB_FILE = "club.json"
 _INSTRUCTED = "base with instructions"
+_SURE = "surely quoted"
+"""The result of a default answer that is right, and whose pointer is sure."""
 _ANSWER_TOKENS = 200
 _STYLE_SHARE = 0.8
 _COUNTS = (
@@ -31,8 +32,9 @@ _COUNTS = (
     ("documents", "result", WRONG, "at_most"),
     ("changed", "result", RIGHT, "at_least"),
     ("changed", "result", WRONG, "at_most"),
-    (UNANSWERABLE, "answer_type", DECLINED, "at_least"),
     ("general", "result", RIGHT, "at_least"),
+    ("documents", "pointer", _SURE, "at_least"),
+    (UNANSWERABLE, "pointer", DECLINED, "at_least"),
 )
 """What is counted: the kind of question, a field of the answer with its value, and how the adapter's count must compare with the base's."""
 
@@ -82,32 +84,36 @@ def _claim(home: Path, options: Mapping[str, Any]) -> None:
 
 
 def _answers(community: Community, side: str, release: str, questions: Sequence[Question]) -> list[Answer]:
-    """Returns a release's graded answers in its own words. Each is stored at once, and not asked for again."""
+    """Returns a release's graded answers. Each is stored at once, and not asked for again."""
     file = community.home / f"{side}.json"
     stored: dict[str, Answer] = json.loads(file.read_bytes()) if file.exists() else {}
     missing = [question for question in questions if question.text not in stored]
     questioner = community.questioner(release)
-    gate = questioner.prepare()["gate"] if missing else ""
+    if missing:
+        questioner.prepare()
     for number in progress(len(missing), f"{side}: question {{}}"):
-        question = missing[number]
-        reply = questioner.ask(question.text, max_tokens=_ANSWER_TOKENS)
-        reply = replace(reply, answer=own_words(reply.answer).strip())
-        stored[question.text] = {
-            "question": question.text,
-            "kind": question.kind,
-            "answer": reply.answer,
-            "answer_type": reply.answer_type,
-            "result": question.grade(reply),
-            "gate": gate,
-        }
+        stored[missing[number].text] = _graded(questioner, missing[number])
         replace_whole(file, json.dumps(stored).encode())
     return [stored[question.text] for question in questions]
+
+
+def _graded(questioner: Questioner, question: Question) -> Answer:
+    """Asks for the model's own words if the question has an answer, and for quotes if it is about the community."""
+    graded = {"question": question.text, "kind": question.kind}
+    if question.kind != UNANSWERABLE:
+        own = questioner.ask(question.text, guess=True, max_tokens=_ANSWER_TOKENS)
+        graded |= {"answer": own.answer, "result": question.grade(own)}
+    if question.kind in ("documents", UNANSWERABLE):
+        quoted = questioner.ask(question.text)
+        result = DECLINED if quoted.unsure else question.grade(quoted)
+        graded["pointer"] = _SURE if result == RIGHT else result
+    return graded
 
 
 def figures(side: str, answers: Mapping[str, Sequence[Answer]], style: Mapping[str, str]) -> Iterator[Figure]:
     """Yields the figures of one side of ``answers``. ``style``: the pattern of each rule of the house style."""
     has_goals = side == ADAPTER
-    written = [answer["answer"] for answer in answers[side] if answer["answer_type"] != DECLINED]
+    written = [answer["answer"] for answer in answers[side] if answer["kind"] != UNANSWERABLE]
     broken_rules = []
     for text in written:
         broken_rules.append([rule for rule, pattern in style.items() if not re.search(pattern, text)])

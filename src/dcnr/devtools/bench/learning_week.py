@@ -119,9 +119,9 @@ async def _send(network: str, message: m.Message) -> None:
 
 def _chat(questioner: Questioner, question: str) -> dict[str, Any]:
     """Asks a question, and returns the fields by which the chat page's correction refers to the prompt. Training does not read the
-    answer that was corrected, so it ends after one token."""
+    quotes that were corrected."""
     reply: dict[str, Any] = {}
-    for chunk in questioner.chunks(question, max_tokens=1):
+    for chunk in questioner.chunks(question):
         reply |= chunk
     sources = reply.get("sources", [])
     return {"setting": reply.get("setting"), "passages": [source["id"] for source in sources], "excerpts": sources}
