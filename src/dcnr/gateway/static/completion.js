@@ -54,7 +54,7 @@ function begun({ sources = [], answer_type: type, setting, correction, generated
   if (!quotes?.length) return answer;
   // Without a model's choice, the lead-in is still the search's.
   const isSure = type === "documents" && Boolean(found.lead_in) && leadIn !== found.lead_in;
-  return withQuotes({ ...answer, leadIn }, joined(found.quotes ?? [], quotes, isSure));
+  return withQuotes({ ...answer, leadIn, isSure }, joined(found.quotes ?? [], quotes, isSure));
 }
 
 // Returns `answer` with what one `chunk` of the stream adds.

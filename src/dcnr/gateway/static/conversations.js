@@ -36,6 +36,7 @@ const OF_A_MESSAGE = {
   setting: "object",
   correction: "object",
   leadIn: "string",
+  isSure: "boolean",
   quotes: "object",
   explanation: "object", // The model's own words below its quotes, as a message.
 };
@@ -188,10 +189,10 @@ function checkedMessage(given, at, where) {
   if (correction && !hasTexts(correction, "question", "date"))
     throw new Error(`${where}: expected "correction" to have a "question" and a "date"`);
   const isQuote = (quote) =>
-    isListOf(quote?.passages, (part) => hasSpans(part) && passages.includes(part.id)) &&
+    isListOf(quote?.passages, (part) => hasSpans(part) && hasTexts(part, "id")) &&
     (Object.keys(quote).length === 1 || (quote.passages.length && hasTexts(quote, "text", "label", "date")));
   if (!isListOf(message.quotes ?? [], isQuote))
-    throw new Error(`${where}: expected "quotes" with a "text", a "label", a "date" and the message's "passages"`);
+    throw new Error(`${where}: expected "quotes" with a "text", a "label", a "date" and "passages"`);
   if (message.explanation) message.explanation = checkedMessage(message.explanation, at, `${where}, explanation`);
   return message;
 }

@@ -1,6 +1,6 @@
-// An answer that consists of quotes. It has a `leadIn` and `quotes`, in the order in which they have appeared on the
-// page. A quote has the gateway's fields, and is `chosen` if the model is sure of it. Once its document is removed, it
-// only keeps its `passages`.
+// An answer that consists of quotes. It has a `leadIn`, whether the model `isSure`, and `quotes`, in the order in which
+// they have appeared on the page. A quote has the gateway's fields, and may be `chosen` by the model. Once its document
+// is removed, it only keeps its `passages`.
 
 import { Cited, usePassages } from "./sources.js";
 import { t } from "./texts.js";
@@ -9,18 +9,17 @@ import { documentDate } from "./words.js";
 
 const ITEM = /^( *)((?:[-–*+·•◦▪‣☐☑☒]|\(?\w{1,3}\)|(?:\d{1,3}\.)+|[a-z]\.) )?/;
 const CELL_SEPARATOR = " | ";
+const MARK = "**";
 
-const isSame = (quote, other) => JSON.stringify(quote.passages) === JSON.stringify(other.passages);
+const sentencesOf = ({ passages }) => passages.flatMap(({ id, spans }) => spans.map((span) => `${id} ${span}`));
+const overlap = (quote, other) => sentencesOf(quote).some((sentence) => sentencesOf(other).includes(sentence));
 // "2026-03" is not newer than "2026".
 const isNewer = ({ date }, other) => other.date && date > other.date && !date.startsWith(other.date);
 
 // Returns `answer` with these `quotes`. Its `content` has the form in which the gateway recognizes them in later turns.
 export function withQuotes(answer, quotes) {
-  function written({ text, label, date, passages }) {
-    const numbers = passages.map(({ id }) => `[${answer.passages.indexOf(id) + 1}]`);
-    const source = [label, date && `(${date})`, ...numbers].filter(Boolean).join(" ");
-    return `${text.replace(/^/gm, "> ")}\n\n— ${source}`;
-  }
+  const written = ({ text, label, date }, at) =>
+    `${text.replace(/^/gm, "> ")}\n\n— ${label} ${date && `(${date}) `}[${at + 1}]`;
   return {
     ...answer,
     quotes,
@@ -28,13 +27,14 @@ export function withQuotes(answer, quotes) {
   };
 }
 
-// Returns the quotes of the gateway's answer, with those that are `shown` already in their places. If the model
-// `isSure`, its choice is the first that the search has not shown, or else the one that leads.
+// Returns the quotes that are `shown` already, and below them the others of the gateway's answer. If the model `isSure`,
+// its choice is the first of those. If there is none, it leads the gateway's `quotes`, unless their dates order them.
 export function joined(shown, quotes, isSure) {
-  const added = quotes.filter((quote) => !shown.some((old) => isSame(old, quote)));
-  const kept = shown.flatMap((old) => quotes.filter((quote) => isSame(old, quote)));
-  const choice = isSure && (added[0] ?? quotes[0]);
-  return [...kept, ...added].map((quote) => (quote === choice ? { ...quote, chosen: true } : quote));
+  const kept = shown.map((old) => quotes.find((quote) => overlap(old, quote)) ?? old);
+  const added = quotes.filter((quote) => !kept.includes(quote));
+  const leads = quotes.length === 1 || quotes[0].text.includes(MARK) || quotes.some(({ date }) => !date);
+  const choice = isSure && (added[0] ?? (leads && quotes[0]));
+  return [...new Set([...kept, ...added])].map((quote) => (quote === choice ? { ...quote, chosen: true } : quote));
 }
 
 // Returns a message without the text that it has quoted from the passages with the ids `removed`.
@@ -51,7 +51,8 @@ function Line({ line }) {
   function styled(piece, at) {
     const marked = (text) => (at % 2 ? html`<mark>${text}</mark>` : text);
     // A table's row breaks between its cells.
-    const cell = (text, column) => html`${column > 0 && CELL_SEPARATOR}<span class="cell">${marked(text)}</span>`;
+    const cell = (text, column, all) =>
+      html`<span class="cell">${marked(column < all.length - 1 ? `${text} |` : text)}</span>${" "}`;
     return isRow ? piece.split(CELL_SEPARATOR).map(cell) : marked(piece);
   }
   return html`
