@@ -76,7 +76,7 @@ async def chat_page(model, orchestrator, *stored, **options):
             list(stored),
         )
         await page.goto(f"{url}/#key={ANA}")
-        await page.get_by_label("Your message").wait_for()
+        await page.locator(".composer textarea").wait_for()
         yield Tab(page)
 
 
@@ -169,6 +169,8 @@ async def test_conversations_are_renamed_searched_exported_and_imported():
             (having(messages=[question, answer | {"passages": [1]}]), "a list of ids"),
             (having(messages=[question, answer | {"passages": ["a"], "excerpts": []}]), "for each passage"),
             (having(messages=[question, answer | {"citations": [{"spans": [1]}]}]), 'a list with "spans"'),
+            (having(messages=[question, answer | {"quotes": [{"passages": [], "text": 1}]}]), 'expected "quotes" with'),
+            (having(messages=[question, answer | {"explanation": {}}]), 'explanation: expected the "role"'),
             (having(messages=[question, answer | {"setting": {}}]), 'expected "setting" to have'),
             (having(messages=[question, answer | {"correction": {"date": 1}}]), 'expected "correction" to have'),
         ]:
