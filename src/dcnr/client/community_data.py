@@ -193,7 +193,7 @@ async def snapshot(
     if unwritten and not (train or pointing):
         raise InvalidData(f"no approved example has a written answer or one clear quote{pending}: correct some answers")
     name = f"{DATASET}-v{first.version}"
-    count = len(train) + len(validation)
+    count = len(completed) - completed.count(None)
     tell(f"freezing dataset {name}: {count:,} approved examples, of which {len(validation):,} are held out{pending}")
     if pointing:
         tell(f"the pointer: {len(pointing):,} more examples teach the model which quote answers a question")
