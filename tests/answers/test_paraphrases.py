@@ -10,11 +10,13 @@ import pytest
 from dcnr.answers.corrections.paraphrases import Matcher, is_nearly_identical
 from dcnr.answers.search.encoder import Encoder
 
+QUESTIONS = Path(__file__).parent / "questions"
+
 
 async def matched(name, encode=None):
     """Counts the paraphrases and the near misses of a file that are taken for their questions."""
     counts = Counter()
-    for line in (Path(__file__).parent / "questions" / name).read_text("utf-8").splitlines()[1:]:
+    for line in (QUESTIONS / name).read_text("utf-8").splitlines()[1:]:
         question, *others = line.split(" | ")
         for kind, listed in zip(("paraphrases", "near misses"), others, strict=True):
             counts[kind] += len(await Matcher(encode).same(question, listed.split("; ")))
@@ -57,6 +59,12 @@ async def test_an_encoder_excuses_an_unknown_word_but_no_contrast():
 )
 def test_only_case_punctuation_and_courtesies_leave_a_question_nearly_identical(asked, stored, is_identical):
     assert is_nearly_identical(asked, stored) == is_identical
+
+
+@pytest.mark.parametrize("name", ["hard.txt", "near_misses.txt"])
+def test_no_hard_near_miss_is_served_without_a_model(name):
+    rows = [line.split(" | ") for line in (QUESTIONS / name).read_text("utf-8").splitlines()[1:]]
+    assert [is_nearly_identical(question, near_miss) for question, *_, near_miss in rows] == [False] * 30
 
 
 @pytest.mark.trial

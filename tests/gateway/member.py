@@ -66,6 +66,14 @@ async def ask(client, messages, model="current+documents", **fields):
     return await client.call("/v1/chat/completions", model=model, messages=messages, **fields)
 
 
+async def events(client, path, **body):
+    """The events of a stream from the documents."""
+    body |= {"model": "current+documents", "stream": True}
+    async with client.session.post(path, json=body, headers={"Host": "elsewhere.example.org"}) as response:
+        lines = (await response.text()).splitlines()
+    return [json.loads(line.removeprefix("data: ")) for line in lines if line.startswith("data: {")]
+
+
 async def pair(client, **body):
     return await client.call("/api/v1/vote/pair", **body)
 

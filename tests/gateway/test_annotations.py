@@ -1,6 +1,5 @@
 """Citations as ``url_citation`` annotations, and the sources for Open WebUI."""
 
-import json
 from dataclasses import replace
 
 import pytest
@@ -8,7 +7,7 @@ import pytest
 from dcnr.answers.corrections.lookup import Correction, Corrections
 from dcnr.documents.content.passages import Passage
 from tests.answers.store import CLUB
-from tests.gateway.member import QUESTION, ask, member, user
+from tests.gateway.member import QUESTION, ask, events, member, user
 from tests.gateway.serving import Model
 
 MODEL = "current+documents"
@@ -24,19 +23,12 @@ def model():
     return Model(says=ANSWER, context=4000)
 
 
-async def events(client, path, **body):
-    body |= {"model": MODEL, "stream": True}
-    async with client.session.post(path, json=body, headers={"Host": "elsewhere.example.org"}) as response:
-        lines = (await response.text()).splitlines()
-    return [json.loads(line.removeprefix("data: ")) for line in lines if line.startswith("data: {")]
-
-
 async def test_every_choice_and_form_of_response_has_annotations():
     async with member(model()) as client:
-        whole = await ask(client, user(QUESTION), n=2)
-        chunks = await events(client, "/v1/chat/completions", messages=user(QUESTION), n=2)
-        response = await client.call("/v1/responses", model=MODEL, input=QUESTION)
-        created, *later = await events(client, "/v1/responses", input=QUESTION)
+        whole = await ask(client, user(QUESTION), n=2, guess=True)
+        chunks = await events(client, "/v1/chat/completions", messages=user(QUESTION), n=2, guess=True)
+        response = await client.call("/v1/responses", model=MODEL, input=QUESTION, guess=True)
+        created, *later = await events(client, "/v1/responses", input=QUESTION, guess=True)
     for choice in whole["choices"]:
         assert (choice["message"]["content"], choice["message"]["annotations"]) == (CITED, IN_CHATS)
     streamed = [chunk["choices"][0] for chunk in chunks if "annotations" in chunk["choices"][0]["delta"]]
@@ -79,10 +71,11 @@ async def test_a_correction_is_annotated_except_for_code_links_and_unknown_numbe
 
 @pytest.mark.trial
 async def test_openai_accumulates_the_annotations():
+    explain = {"model": MODEL, "extra_body": {"guess": True}}
     async with member(model()) as person, person.official() as client:
-        async with client.chat.completions.stream(model=MODEL, messages=user(QUESTION), n=2) as chunks:
+        async with client.chat.completions.stream(messages=user(QUESTION), n=2, **explain) as chunks:
             completion = await chunks.get_final_completion()
-        async with client.responses.stream(model=MODEL, input=QUESTION) as stream:
+        async with client.responses.stream(input=QUESTION, **explain) as stream:
             added = [event async for event in stream if event.type == "response.output_text.annotation.added"]
             response = await stream.get_final_response()
     for choice in completion.choices:

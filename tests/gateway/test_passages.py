@@ -30,12 +30,13 @@ def system(reply):
 
 @pytest.mark.trial
 async def test_a_field_or_a_model_name_gives_the_sources_in_every_form_of_response():
-    model, opted = Model(context=1000), {"model": "current", "extra_body": {"search_documents": True}}
+    model, opted = Model(context=1000), {"model": "current", "extra_body": {"search_documents": True, "guess": True}}
+    named = {"model": "current+documents", "extra_body": {"guess": True}}
     async with member(model) as person, person.official() as client:
-        whole = await client.chat.completions.create(model="current+documents", messages=user(QUESTION))
+        whole = await client.chat.completions.create(messages=user(QUESTION), **named)
         stream = await client.chat.completions.create(messages=user(QUESTION), stream=True, **opted)
         first, *rest = [chunk async for chunk in stream]
-        response = await client.responses.create(model="current+documents", input=QUESTION)
+        response = await client.responses.create(input=QUESTION, **named)
         created, *_, done = [one async for one in await client.responses.create(input=QUESTION, stream=True, **opted)]
         nothing = await ask(person, user("Who invented quantum gravity?"))
         plain = await client.chat.completions.create(model="current", messages=user(QUESTION))
@@ -65,7 +66,7 @@ async def test_a_small_context_gets_fewer_passages():
     model, counts = Model(), []
     async with member(model, Store(**dict(zip("abcd", POOLS, strict=True)), **CLUB)) as client:
         for model.context in (4000, *range(1400, 400, -50), 100):
-            reply = await ask(client, user(QUESTION))
+            reply = await ask(client, user(QUESTION), guess=True)
             sources = reply["sources"]
             assert read(model)[-1] == f"{system(reply)}user: {shown(sources)}\n"
             assert model.asked[-1]["max_tokens"] >= model.context // (8 if len(sources) == 1 else 4)
@@ -81,7 +82,7 @@ async def test_passages_that_come_and_go_leave_the_beginning_of_a_long_conversat
     questions = [QUESTION, "Who invented quantum gravity?", "Where is the tennis court?", "Who is the treasurer?"]
     async with member(model, store) as client:
         for question in questions * 8:
-            replies.append(await ask(client, messages + user(question), truncation="auto"))
+            replies.append(await ask(client, messages + user(question), truncation="auto", guess=True))
             messages += [*user(question), {"role": "assistant", "content": "Hello, world!"}]
     omitted = [reply["omitted_messages"] for reply in replies]
     assert all(reply["sources"] for reply in replies[::2])
@@ -134,7 +135,7 @@ async def test_passages_lower_the_default_temperature_only():
     model = Model(context=1000)
     async with member(model) as client:
         for question, fields in ((QUESTION, {}), (QUESTION, {"temperature": 0.9}), ("Hello", {})):
-            await ask(client, user(question), **fields)
+            await ask(client, user(question), guess=True, **fields)
     assert [one["sampling"].temperature for one in model.asked] == [0.3, 0.9, 1.0]
 
 

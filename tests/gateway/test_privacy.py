@@ -5,9 +5,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from dcnr.answers import plan
 from dcnr.answers.corrections.lookup import Correction, Corrections
-from dcnr.answers.gate.calibration import Calibrations, Threshold
 from dcnr.errors import Unavailable
 from dcnr.protocol import messages as m
 from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, TRUSTED_DATA, Audience
@@ -100,14 +98,13 @@ async def test_a_conversation_may_quote_a_correction_also_without_documents_and_
     assert model.privacies == [OPENED] * 2
 
 
-async def test_a_correction_stays_private_in_the_gate_also_without_documents(monkeypatch):
+async def test_a_correction_stays_private_in_its_confirmation_also_without_documents(monkeypatch):
     similar = Correction("c", "When is the pool open?", "At noon.", "2025-01-02", (), is_doubtful=True)
     monkeypatch.setattr(Corrections, "find", AsyncMock(return_value=similar))
-    monkeypatch.setattr(Calibrations, "threshold", lambda *_: Threshold(0.0))
-    monkeypatch.setattr(plan, "gate_question", gate := AsyncMock(return_value=None))
-    async with gateway(Model(context=1000), Club(charter=Audience.PUBLIC, store=Store())) as call:
+    model = Model(context=1000, points="X")
+    async with gateway(model, Club(charter=Audience.PUBLIC, store=Store())) as call:
         assert (await call("/v1/chat/completions", CHAT | {"search_documents": True}))[0] == 200
-    assert gate.call_args.args[0].privacy == OPENED
+    assert ("At noon." in model.pointed[0], model.privacies) == (True, [OPENED, OPEN_TO_ALL])
 
 
 @pytest.mark.trial

@@ -12,18 +12,26 @@ from dcnr.answers.marks import leading_sentence
 from dcnr.answers.outcome import AnswerType, Outcome
 from dcnr.answers.pointer import Pointer, pointer_for
 from dcnr.answers.ports import TextModel
-from dcnr.answers.prompts import ChatPrompt, Conversation, allowed_model, answer_prompts
+from dcnr.answers.prompts import ChatPrompt, Conversation, allowed_model, answer_prompts, for_documents
 from dcnr.answers.quotes.choice import Choice, quoted_reply
 from dcnr.answers.quotes.findings import Findings
 from dcnr.answers.quotes.quote import quotes_in
 from dcnr.answers.quotes.reply import Reply
 from dcnr.completions.request import CompletionParams
+from dcnr.documents.content.excerpts import Excerpt
+from dcnr.documents.content.passages import Passage
+from dcnr.documents.grounding.own_words import without_citations
 from dcnr.documents.language.detection import asked_language
 
 _NONE_BIAS = 5.0
 """Logit bias of the reply that no quote answers. It only chooses the lead-in."""
 _SCORE_BIAS = 0.0
 """Logit bias of a quote for each unit of its score in the search, relative to the best."""
+
+_UNCONFIRMED_BIAS = 2.0
+"""Logit bias of the reply that a similar correction does not answer."""
+_DECOY = "When is the flea market? It is on 2 May."
+_DECOY_NEAR_MISS, _DECOY_PARAPHRASE = "When is the flea market meeting?", "What day is the flea market?"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,8 +119,28 @@ class Planner:
         return Choice(index, is_sure=True, marked=marked)
 
     async def _confirms(self, asker: Asker, conversation: Conversation, correction: Correction) -> bool:
-        """Whether the model says that the correction of a similar question answers this one."""
-        return False
+        """Whether the model points at the correction of a similar question, beside a decoy, and also passes two controls.
+
+        A model that prefers a letter or only matches words fails a control, and one that guesses passes once in 18 times.
+        """
+        model = for_documents(conversation.model, self.library)
+        quoted = [source.excerpt.text for source in correction.sources if correction.quotation]
+        texts = [_DECOY, " ".join([correction.question, without_citations(correction.answer), *quoted])]
+        excerpts = [Excerpt(Passage(title="", text=text), ((0, len(text)),)) for text in texts]
+        either: dict[int | None, float] = {0: 0.0, 1: 0.0}
+        strict = either | {None: _UNCONFIRMED_BIAS}
+        for question, biases, expected in (
+            (conversation.chat.messages[-1]["content"], strict, 1),
+            (_DECOY_NEAR_MISS, strict, None),
+            (_DECOY_PARAPHRASE, either, 0),
+        ):
+            chat = replace(conversation.chat, messages=[{"role": "user", "content": question}])
+            pointer = await pointer_for(model, chat, excerpts)
+            if pointer is None or pointer.count < len(excerpts):
+                return False
+            if await asker.ask(model, pointer.completion(biases)) != pointer.tokens[expected]:
+                return False
+        return True
 
 
 async def _pointed(asker: Asker, model: TextModel, pointer: Pointer, biases: Mapping[int | None, float]) -> int | None:

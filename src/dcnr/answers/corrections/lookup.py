@@ -32,7 +32,7 @@ from dcnr.protocol import messages as m
 
 _PATIENCE_S = 2.0
 """Time for which a request waits for an orchestrator to confirm the corrections."""
-_SAME_MATTER_DISTANCE = 0.7
+_SAME_MATTER_DISTANCE = 0.67
 _CONTINUATION = re.compile(r"\W*(?:and|(?:what|how) about|und|y|et|e|а|и)\b", re.IGNORECASE)
 """The beginning of a question that continues the previous one, however many words it has."""
 
