@@ -12,7 +12,7 @@ _OF_OTHER_ROLES = (
     *(SEARCH, "gate", "acme", "https", "api-keys", "metrics-keys", "local-access", "founder-advised", "upnp"),
     *("admission.json", "peers.json", "continuation.json", "gpu.json", "[0-9a-f]" * 64 + ".json"),
 )
-"""Patterns for the entries of a home that :mod:`~dcnr.system.home_cleanup` does not name."""
+"""Patterns for the entries of a home that :mod:`~dcnr.system.home_cleanup` does not name. Only older homes have ``gate``."""
 
 
 def protect_home(home: Path) -> None:
