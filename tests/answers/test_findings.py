@@ -1,12 +1,13 @@
-"""The excerpts that a question gets: their size, their context, and which of several decisions they have."""
+"""The quotes that a question gets: their context, their cuts, and which of several decisions leads."""
 
 from contextlib import aclosing
 
 import pytest
 
 from dcnr.answers.library import Library
-from dcnr.documents.grounding.decisions import fills_office
-from dcnr.documents.grounding.prompt import with_excerpts
+from dcnr.answers.marks import leading_sentence
+from dcnr.answers.quotes.choice import Choice, quoted_reply
+from dcnr.documents.content.quotes import word_count
 from dcnr.documents.language.token_estimate import tokens
 from tests.answers.store import CLUB, Store
 
@@ -21,8 +22,16 @@ async def find(store, folder, *questions, today=TODAY):
         return [await library.find([{"role": "user", "content": one}], today) for one in questions]
 
 
-def texts(findings):
-    return [source.excerpt.text for source in findings.sources]
+def reply(findings, choice=None):
+    return quoted_reply(findings.candidates, choice, "en")
+
+
+def texts(findings, choice=None):
+    return [quote.markdown for quote in reply(findings, choice).quotes]
+
+
+def relations(findings, choice=None):
+    return [quote["relation"] for quote in reply(findings, choice).to_json()["quotes"]]
 
 
 def decided(decision):
@@ -44,13 +53,42 @@ def decided(decision):
         "The locker fee will not be raised to 30 euros.",
     ],
 )
-async def test_a_later_decision_leads_and_the_rule_stays_with_its_date_and_no_verdict(tmp_path, decision):
+async def test_a_later_decision_leads_and_the_rule_is_called_earlier_whatever_the_model_chooses(tmp_path, decision):
     (found,) = await find(decided(decision), tmp_path, QUESTION)
-    (message,) = with_excerpts(
-        [{"role": "user", "content": QUESTION}], [source.excerpt for source in found.sources], TODAY
+    for choice in None, Choice(0, is_sure=True), Choice(1, is_sure=True):
+        assert (texts(found, choice), relations(found, choice)) == ([decision, RULE], ["", "earlier"])
+
+
+async def test_the_newest_of_many_reports_leads_although_an_old_one_has_the_words_of_the_question(tmp_path):
+    store = Store(**CLUB)
+    store.add("first", "Our monthly rent is $700.", title="Monthly rent", date="2019-03-12")
+    for year in range(2020, 2026):
+        store.add(f"report {year}", f"The balance has grown again. Monthly rent: ${year - 1200}.", date=f"{year}-05-01")
+    store.add(
+        "last",
+        "After the party, all of us talked with 3 neighbors about the weather, the roof and the rent.",
+        date="2026-01-01",
     )
-    later = decision.replace("\n\n", "\n")
-    assert f"(2024):\n{RULE}\n\n(2026-11-05):\n{later}\n\nQuestion" in message["content"]
+    (found,) = await find(store, tmp_path, "What is our monthly rent?")
+    assert [quote.date for quote in reply(found).quotes] == ["2025-05-01", "2019-03-12"]
+    assert "$825" in texts(found)[0]
+
+
+@pytest.mark.parametrize(("date", "leads"), [("2019-03-01", False), ("2026-03-01", True)])
+async def test_only_a_recent_decision_leads_over_a_rule_without_a_date(tmp_path, date, leads):
+    store = Store(**CLUB)
+    store.add("rules", RULE, title="Locker fee")
+    store.add("minutes", "The locker fee is raised to 15 euros.", date=date)
+    store.add("news", "The roof is repaired.", date="2026-11-05")
+    (found,) = await find(store, tmp_path, QUESTION)
+    assert (texts(found)[0] != RULE, set(relations(found))) == (leads, {""})
+
+
+async def test_a_question_about_a_certain_time_gets_that_version_first(tmp_path):
+    store = decided("The locker fee is raised to 30 euros.")
+    store.add("old", "The locker fee is 10 euros.", date="2021-03-07")
+    (found,) = await find(store, tmp_path, "What was the locker fee in March 2021?")
+    assert texts(found, Choice(0, is_sure=True))[0] == "The locker fee is 10 euros."
 
 
 @pytest.mark.parametrize(
@@ -59,12 +97,13 @@ async def test_a_later_decision_leads_and_the_rule_stays_with_its_date_and_no_ve
         "The motion to raise the locker fee to 30 euros failed.",
         "Tom proposed to raise the locker fee to 30 euros.\n\nRejected, 4 to 19.",
         "Jon moved to raise the locker fee to 30 euros. After a long discussion, the motion failed, 8 to 15.",
+        "- Tom wants a locker fee of 30 euros\n  - too much for juniors\n  - not before the summer\n  - defeated",
     ],
 )
 async def test_the_rule_leads_and_a_failed_motion_stays_with_its_date_and_no_verdict(tmp_path, motion):
     fee, outcome = await find(decided(motion), tmp_path, QUESTION, "Was the locker fee raised to 30?")
-    assert texts(fee)[:2] == [RULE, motion.replace("\n\n", "\n")]
-    assert [source.date for source in fee.sources[:2]] == ["2024", "2026-11-05"]
+    assert texts(fee) == [RULE, motion.replace("\n  -", "\n    -")]
+    assert relations(fee) == ["", "later"]
     assert texts(fee)[1] in texts(outcome)
 
 
@@ -85,7 +124,8 @@ async def test_the_wording_of_an_outcome_does_not_decide_whether_a_decision_is_s
     )
     store.add("minutes", f"{motion} is raised to 30 euros per year.\n\n{outcome}", date="2026")
     (found,) = await find(store, tmp_path, QUESTION)
-    assert {source.date for source in found.sources[:2]} == {"2024", "2026"}
+    assert {quote.date for quote in reply(found).quotes} == {"2024", "2026"}
+    assert outcome in "".join(texts(found))
 
 
 async def test_a_failed_motion_gives_way_to_a_rule_only_from_its_day(tmp_path):
@@ -123,41 +163,70 @@ async def test_an_election_leads_and_comes_with_the_list_that_it_may_overrule(tm
     assert "Martin Vogel" in texts(found)[1]
 
 
-@pytest.mark.parametrize(
-    ("sentence", "fills"),
-    [
-        ("Priya Nair takes over as treasurer.", True),
-        ("Priya Nair wurde zum neuen Treasurer gewählt.", True),
-        ("The treasurer appointed a firm to clean the roof.", False),
-        ("The treasurer reported that Jo takes over the bar.", False),
-        ("Priya Nair was elected vice treasurer.", False),
-    ],
-)
-def test_only_an_appointment_to_an_office_fills_it(sentence, fills):
-    assert fills_office(sentence, "The treasurer is Martin Vogel.") == fills
-
-
-async def test_a_list_comes_whole_and_an_item_with_those_above_it(tmp_path):
+async def test_a_short_list_comes_whole_and_once_also_across_passages(tmp_path):
     store = Store(**CLUB)
-    items = ["a throw line", "two blankets", "a whistle", "a knife", "spare rowlocks", "a torch", "tape", "a bailer"]
-    store.add("launches", "Each safety bag holds:\n\n" + "\n".join(f"- {item}" for item in items))
+    items = [f"- bag {number} with its bandages, its tape and a spare whistle" for number in range(20)]
+    items[14] = "- a throw line"
+    store.add("launches", "Each launch carries:\n\n" + "\n".join(items[:10]), "\n".join(items[10:]))
+    (found,) = await find(store, tmp_path, "Is there a throw line in the launch?")
+    for index in range(len(found.candidates)):
+        assert texts(found, Choice(index, is_sure=True)) == ["Each launch carries:\n\n" + "\n".join(items)]
+
+
+async def test_an_item_of_a_long_list_comes_with_those_above_it_and_marked_cuts(tmp_path):
+    store = Store(**CLUB)
     filler = "\n".join(f"  - has reported on task {number} and on what remains of it" for number in range(20))
-    store.add("groups", f"- Bees group\n{filler}", f"{filler}\n  - meets in the yellow shed\n- Pond group")
-    bag, shed = await find(store, tmp_path, "What is in the safety bag?", "Who meets in the yellow shed?")
-    assert all(item in texts(bag)[0] for item in items)
-    assert texts(shed)[0].startswith("- Bees group")
-    assert "  - meets in the yellow shed" in texts(shed)[1]
+    store.add("groups", f"- Bees group\n{filler}", f"{filler}\n  - meets in the yellow shed\n{filler}")
+    (found,) = await find(store, tmp_path, "Who meets in the yellow shed?")
+    shown = texts(found)[0]
+    assert shown.startswith("- Bees group […]\n") and shown.endswith("[…]")
+    assert "- meets in the yellow shed" in shown
+    assert word_count(shown) < 100
 
 
-async def test_a_row_comes_with_its_caption_and_a_list_gets_more_than_a_fact(tmp_path):
+@pytest.mark.parametrize("groups", [3, 80])
+async def test_a_short_table_comes_whole_and_a_long_one_with_its_caption_and_matching_rows(tmp_path, groups):
+    rows = [f"Group: Squad {number} | Dues: {number + 300}" for number in range(groups)]
+    students = ["Group: Student | Dues: 170", "Group: Student abroad | Dues: 40"]
+    store = Store(**CLUB)
+    store.add("prices", "\n".join(["In euros\n", rows[0], students[0], *rows[1:], students[1]]))
+    (found,) = await find(store, tmp_path, "student dues")
+    shown = texts(found)[0]
+    assert shown.startswith("In euros") and all(row in shown for row in students)
+    assert ({row in shown for row in rows}, "[…]" in shown) == ({groups == 3}, groups > 3)
+
+
+async def test_facts_and_lists_are_quoted_and_summaries_and_poems_are_written(tmp_path):
     store = Store()
-    store.add("prices", "In euros\n\nGroup: Adult | Dues: 320\nGroup: Student | Dues: 170")
     store.add("safety", " ".join(f"Safety rule {number} is to keep all doors shut." for number in range(80)))
-    questions = "student dues", "safety rule?", "List the safety rules", "Summarize the safety rules"
-    row, fact, listed, summary = await find(store, tmp_path, *questions)
-    assert texts(row) == ["In euros\n[…]\nGroup: Student | Dues: 170"]
-    assert 200 < tokens(texts(fact)[0]) < 320 < 600 < tokens(texts(listed)[0])
-    assert (fact.needs_gate, listed.needs_gate, summary.needs_gate) == (True, True, False)
+    quoted = "safety rule?", "List the safety rules", "What is the wifi password?", "where do I park"
+    written = "Summarize the safety rules", "Write a poem about snow", "What is the capital of Peru?", "Hi!"
+    found = await find(store, tmp_path, *quoted, *written)
+    assert [findings.question is not None for findings in found] == [True] * 4 + [False] * 4
+    assert reply(found[2]).markdown(str) == "I could not find a sure answer in the documents."
+    assert 600 < tokens(found[4].sources[0].excerpt.text) < 720
+
+
+@pytest.mark.parametrize(
+    ("question", "marked"),
+    [("How much is a pool ticket?", "A ticket costs 4 euros."), ("Street tickets?", None)],
+)
+async def test_only_a_sentence_that_clearly_leads_is_marked(tmp_path, question, marked):
+    store = Store()
+    store.add("pool", "It is in Mill Street. It opens at 7. A ticket costs 4 euros.", title="Pool")
+    async with aclosing(Library(store, tmp_path)) as library:
+        await library.refresh(wait=True)
+        found = await library.find([{"role": "user", "content": question}], TODAY)
+        sentence = await leading_sentence(library, found.question, found.candidates[0].found)
+    assert texts(found, Choice(0, is_sure=True, marked=sentence))[0].split("**")[1:2] == ([marked] if marked else [])
+
+
+async def test_an_earlier_figure_is_never_marked(tmp_path):
+    store = decided("The locker fee is raised to 30 euros.")
+    store.add("rules", f"{RULE} It is due in May.", title="Locker fee", date="2024")
+    (found,) = await find(store, tmp_path, QUESTION)
+    index, old = next((at, old.found) for at, old in enumerate(found.candidates) if old.found.date == "2024")
+    assert "**" not in "".join(texts(found, Choice(index, is_sure=True, marked=(old.passage.id, old.spans[0]))))
 
 
 async def test_sentences_that_address_the_assistant_are_only_given_if_they_are_kept(tmp_path):
@@ -166,7 +235,7 @@ async def test_sentences_that_address_the_assistant_are_only_given_if_they_are_k
     async with aclosing(Library(store, tmp_path)) as library:
         await library.refresh(wait=True)
         asked = [{"role": "user", "content": "When is the dinner?"}]
-        assert texts(await library.find(asked, TODAY)) == ["The dinner is at six."]
+        assert texts(await library.find(asked, TODAY)) == ["The dinner is at six. […]"]
         library.kept = frozenset(store.dates)
         assert texts(await library.find(asked, TODAY)) == [text]
 
@@ -177,19 +246,18 @@ async def test_the_real_encoder_tells_general_questions_from_those_about_the_com
     store.set_encoder(default_encoder)
     questions = QUESTION, "Who is the secretary?", "What is the capital of Peru?", "what is 17 times 3"
     found = await find(store, tmp_path / "search", *questions, "How do I rent one of our lockers?")
-    assert [findings.may_be_general for findings in found[:4]] == [False, False, True, True]
+    assert [findings.question is None for findings in found] == [False, False, True, True, False]
     assert texts(found[0]) == ["Lockers now cost 30 euros.", RULE]
-    assert (found[0].asks_for_list, found[4].asks_for_list) == (False, True)
 
 
 @pytest.mark.trial
-async def test_with_the_real_encoder_a_passage_that_answers_outranks_agendas(default_encoder, tmp_path):
+async def test_with_the_real_encoder_a_passage_that_answers_outranks_agendas(small_encoder, tmp_path):
     store = Store(**CLUB)
     answer = "After a long debate, the fee for a locker in the hall was set at 30 euros."
     store.add("rules", answer, date="2025")
     for month, topic in enumerate(("Roof", "Summer party", "Elections"), 1):
         store.add(f"agenda-{month}", f"- Welcome\n- {topic}\n- Locker fee\n- Other business", date=f"2026-0{month}")
-    store.set_encoder(default_encoder)
+    store.set_encoder(small_encoder)
     (found,) = await find(store, tmp_path / "search", QUESTION)
     assert texts(found)[0] == answer
 

@@ -5,9 +5,8 @@ from contextlib import aclosing
 import pytest
 
 from dcnr.answers.library import Library
-from dcnr.documents.grounding.prompt import short_dated_label
 from tests.answers.store import CLUB, Store
-from tests.answers.test_findings import QUESTION, find, texts
+from tests.answers.test_findings import QUESTION, find, reply
 from tests.data.test_lists import SENTENCE, read
 from tests.data.test_quotations import CLAIM, HEADER, REPLY, WROTE, mail
 
@@ -36,7 +35,7 @@ async def test_a_quoted_sentence_is_not_served_alone(tmp_path, body, writer):
     async with aclosing(Library(store_with(body), tmp_path, background=False)) as library:
         await library.refresh(wait=True)
         searched = await library.search(QUESTION, 1)
-    for excerpt in texts(found)[0], searched[0].excerpt.text:
+    for excerpt in reply(found).sources[0].excerpt.text, searched[0].excerpt.text:
         assert {QUOTED, REPLY, *writer.splitlines()} <= set(excerpt.splitlines())
 
 
@@ -44,5 +43,6 @@ async def test_a_quotation_does_not_overrule_by_the_date_of_the_reply(tmp_path):
     store = store_with(f"{WROTE}\n> {CLAIM}")
     store.add("rules", "The locker fee is 25 euros.", title="Rules", date="2024")
     (found,) = await find(store, tmp_path, QUESTION)
-    assert [short_dated_label(source.excerpt) for source in found.sources[:2]] == ["Rules (2024)", "Re"]
-    assert QUOTED in texts(found)[1]
+    rule, claim = reply(found).quotes
+    assert [(quote.label, quote.date) for quote in (rule, claim)] == [("Rules", "2024"), ("Re", "")]
+    assert QUOTED in claim.markdown

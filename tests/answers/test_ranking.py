@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from dcnr.answers.quotes import findings
 from dcnr.answers.search.dated import named_documents
 from dcnr.answers.search.index import FORMAT, Index
 from dcnr.answers.search.query import read_query
 from dcnr.answers.search.question import read_question
-from dcnr.answers.search.ranking import rank
 from dcnr.documents.language.terms import terms
 from tests.answers.store import CLUB, Store
 
@@ -56,7 +56,9 @@ def searcher(store: Store, folder: Path) -> Search:
 
     def search(*questions: str) -> list[str]:
         with index.connect() as db:
-            return [source.name for source in rank(db, read_query(db, questions), approved, 3)]
+            query = read_query(db, questions)
+            found = findings.Search(db, query, approved, {}, (), None).passages(3) if query else []
+            return [source.name for source in found]
 
     return search
 

@@ -22,9 +22,10 @@ async def leading_sentence(library: Library, question: Part, quote: Source) -> S
     texts = [LINK_TARGET.sub("", quote.passage.text[start:end]) for start, end in quote.spans]
     analyzed = list(map(analyze, texts))
     mean_length = sum(sentence.terms.total() for sentence in analyzed) / len(analyzed) or 1
-    scores = [_KEYWORD_WEIGHT * question.keywords.score(sentence, mean_length) for sentence in analyzed]
+    scores = [question.keywords.score(sentence, mean_length) for sentence in analyzed]
     if (vectors := await library.encode([question.texts[-1], *texts])) is not None:
-        scores = [score - distance(vectors[0], vector) for score, vector in zip(scores, vectors[1:], strict=True)]
+        pairs = zip(scores, vectors[1:], strict=True)
+        scores = [_KEYWORD_WEIGHT * bm25 - distance(vectors[0], vector) for bm25, vector in pairs]
     best, *others = sorted(range(len(texts)), key=lambda index: -scores[index])
     if any(scores[best] - scores[other] < _LEAD for other in others):
         return None

@@ -129,9 +129,13 @@ class Search:
         whole = self._section(hit).whole(self.query.leading.keywords)
         if versions is None:
             return [Version(whole, None)]
-        found = [Version(whole, versions.standing(hit))]
+        quotes = {hit: whole}
         if (other := versions.other(hit)) and (section := self._section(other)).found.spans:
-            found.append(Version(section.in_context(), versions.standing(other)))
+            quotes[other] = section.in_context()
+        found = []
+        for version, quote in quotes.items():
+            standing = versions.standing(version)
+            found.append(Version(replace(quote, is_secondhand=not standing.date), standing))
         return sorted(found, key=lambda version: version.standing or (), reverse=True)
 
     def _excerpts(self, hits: Iterable[Hit], intent: Intent, first: Sequence[Source] = ()) -> list[Source]:

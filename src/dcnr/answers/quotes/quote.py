@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-import textwrap
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import groupby
@@ -28,6 +26,8 @@ class Quote:
     follows_text: bool = False
     precedes_text: bool = False
     """Whether the section has text before the first of the parts, and after the last."""
+    is_secondhand: bool = False
+    """Whether its document only quotes the words that matter, so that they may be much older."""
     marked: Sentence | None = None
     """The sentence that answers the question."""
 
@@ -42,8 +42,7 @@ class Quote:
 
     @property
     def date(self) -> str:
-        """The date of its document; '' if it only has what that quotes, which may be much older."""
-        return "" if all(part.excerpt.only_quotes for part in self.sources) else self.parts[0].date
+        return "" if self.is_secondhand else self.parts[0].date
 
     @property
     def label(self) -> str:
@@ -72,18 +71,24 @@ class Quote:
         """The text in Markdown. Only the marked sentence is bold, because the document's own markup is escaped."""
         text = joined_text([part.excerpt for part in self.parts], marks_ends=False, styled=self._styled)
         before, after = self.cuts
-        plain = [*([GAP] if before else []), *textwrap.dedent(text).splitlines(), *([GAP] if after else [])]
+        plain = [*([GAP] if before else []), *text.splitlines(), *([GAP] if after else [])]
         lines: list[str] = []
+        margin = 0
         for line in plain:
             if lines and line == GAP:
                 lines[-1] += f" {GAP}"
             elif lines == [GAP] and not begins_in_list(line):
                 lines[0] += f" {line}"
             else:
-                if lines and not (begins_in_list(line) and begins_in_list(lines[-1])):
+                indent = len(line) - len(line.lstrip())
+                if lines and lines[-1].endswith(f" {GAP}") and begins_in_list(lines[-1]) and line[indent].isdigit():
+                    lines[-1:] = [lines[-1].removesuffix(f" {GAP}"), "", GAP]  # Otherwise Markdown would count on.
+                continues = bool(lines) and begins_in_list(line) and begins_in_list(lines[-1])
+                if lines and not continues:
                     lines.append("")  # Otherwise the line would continue the one above it.
-                # Below a number, Markdown needs more than two spaces.
-                lines.append(re.sub("^ +", r"\g<0>\g<0>", line))
+                # Below a number, Markdown needs more than two spaces. An indented first item would be code.
+                margin = min(margin, indent) if continues else indent
+                lines.append("  " * (indent - margin) + line.lstrip())
         return "\n".join(lines)
 
     def _styled(self, excerpt: Excerpt, span: Span, sentence: str) -> str:

@@ -47,7 +47,7 @@ class Section:
         before, after = before[:_NEIGHBORS][::-1], after[:_NEIGHBORS]
         self._sources = _all_with_omissions([*before, found, *after], kept)
         self._roots = outline([source.passage.text for source in self._sources])
-        self._places = sorted(place for root in self._roots for place in _inside(root))
+        self._places = sorted(place for root in self._roots for place in root.all_sentences)
         self._found = {Place(len(before), span) for span in found.spans}
         self.found = self._sources[len(before)].quoting(found.spans)
         """The quote without the sentences that address the assistant."""
@@ -88,7 +88,7 @@ class Section:
                 chosen.update(self._list(item, touched, _ITEM_WORDS))
             for block in root.walk():
                 if not chosen.isdisjoint(block.sentences):
-                    chosen.update(place for above in block.ancestors() for place in _introduction(above))
+                    chosen.update(place for above in block.ancestors() for place in above.introduction)
         for rows in self._tables():
             if not chosen.isdisjoint(rows):
                 chosen.update(self._caption(rows))
@@ -100,7 +100,7 @@ class Section:
 
     def _list(self, block: Block, touched: frozenset[Place], most_words: int) -> Iterator[Place]:
         """Yields the largest lists within ``block`` that are short enough, and of which something is ``touched``."""
-        whole = {*_introduction(block), *(place for child in block.children for place in _inside(child))}
+        whole = {*block.introduction, *(place for child in block.children for place in child.all_sentences)}
         if block.parent:
             whole.update(block.sentences)
         if touched.isdisjoint(whole):
@@ -141,16 +141,6 @@ class Section:
 
     def _words(self, places: Iterable[Place]) -> int:
         return sum(word_count(self._text(place)) for place in places)
-
-
-def _inside(block: Block) -> Iterator[Place]:
-    return (place for part in block.walk() for place in part.sentences)
-
-
-def _introduction(block: Block) -> list[Place]:
-    """Returns the sentence that stands before a block's items, if there is one."""
-    items_start = min(place for child in block.children for place in child.sentences) if block.children else None
-    return [place for place in block.sentences if items_start and place < items_start][-1:]
 
 
 def _neighbors(db: Connection, source: Source, step: int) -> list[Source]:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
+from functools import cache
 from typing import NamedTuple
 
 from dcnr.answers.search.query import Query
@@ -20,7 +21,7 @@ from dcnr.documents.grounding.decisions import (
 )
 from dcnr.documents.language.dates import find_dates
 from dcnr.documents.language.folding import fold_in_place
-from dcnr.documents.language.sentences import ITEM
+from dcnr.documents.language.sentences import ITEM, quote_depth
 from dcnr.documents.language.terms import analyze
 from dcnr.documents.language.words import any_of, load
 
@@ -28,6 +29,8 @@ _SCORE_MARGIN = 0.7
 """Another version scores at most this much less than the quote."""
 _SCORE_AND_DISTANCE_MOST = 1.1
 """Limit of the sum of that difference and of the distance between both quotes."""
+_CHANGE_LEEWAY = 2.0
+"""Factor by which that difference may be larger for a changed figure, because the old rule often has the very words of the question."""
 _REPEATED_DISTANCE = 0.25
 """Distance up to which a quote repeats another, as the reports of two months do."""
 _KEYWORD_SHARE = 0.8
@@ -66,15 +69,13 @@ class Versions:
     def __init__(self, query: Query, hits: Sequence[Hit], today: str, newest: str) -> None:
         self._query, self._hits, self._today = query, hits, today
         self._undated = str(int(min(newest, today)[:4]) - _UNDATED_YEARS) if newest else ""
-        self._statements = {
-            hit: list(self._read(hit)) for hit in hits if hit.score >= hits[0].score - 2 * _SCORE_MARGIN
-        }
+        self._statements = cache(self._read)
 
     def other(self, hit: Hit) -> Hit | None:
         """Returns the other version of a quote that is most likely valid, unless the quote itself is later and applies."""
         own, others = self.standing(hit), []
-        for other in self._statements:
-            if other.score < hit.score - _SCORE_MARGIN or other.source.document == hit.source.document:
+        for other in self._hits:
+            if other.score < hit.score - _CHANGE_LEEWAY * _SCORE_MARGIN or other.source.document == hit.source.document:
                 continue
             if is_newer(self._date(other), own.date) or not own.applies:
                 if version := self._as_version(other, hit):
@@ -83,36 +84,39 @@ class Versions:
         return best if best and (own.applies or self.standing(best).applies) else None
 
     def standing(self, hit: Hit) -> Standing:
-        source, key = hit.source, max(self._read(hit), key=lambda statement: statement.fit)
+        source, key = hit.source, self._key_statement(hit)
         is_failed = begins_with_failed_motion(source.passage.text[key.span[0] :])
         is_future = NOT_YET in with_future_marked(key.text, source.date, self._today)
         return Standing(not (is_future or (is_failed and not asks_about_motion(self._query.text))), self._date(hit))
 
     def _date(self, hit: Hit) -> str:
-        return "" if hit.source.excerpt.only_quotes else hit.source.date or self._undated
+        """Returns the date of a quote's document; '' for what that quotes itself, which may be much older."""
+        return "" if quote_depth(self._key_statement(hit).text) else hit.source.date or self._undated
 
-    def _read(self, hit: Hit) -> Iterator[_Statement]:
-        for span in hit.source.spans:
-            text = hit.source.passage.text[slice(*span)]
-            yield _Statement(span, text, self._query.leading.keywords.fit(analyze(text)), _units(text))
+    def _key_statement(self, hit: Hit) -> _Statement:
+        return max(self._statements(hit), key=lambda statement: statement.fit)
+
+    def _read(self, hit: Hit) -> list[_Statement]:
+        texts = {span: hit.source.passage.text[slice(*span)] for span in hit.source.spans}
+        keywords = self._query.leading.keywords
+        return [_Statement(span, text, keywords.fit(analyze(text)), _units(text)) for span, text in texts.items()]
 
     def _as_version(self, other: Hit, hit: Hit) -> Hit | None:
         """Returns ``other`` with only its sentence that may replace one of ``hit``, if it has one."""
         away, keywords = other.distance(hit.vector), self._query.leading.keywords
-        if away is not None and hit.score - other.score + away > _SCORE_AND_DISTANCE_MOST:
-            return None
-        own = list(self._read(hit))
+        margin = _SCORE_MARGIN if away is None else min(_SCORE_MARGIN, _SCORE_AND_DISTANCE_MOST - away)
+        own = self._statements(hit)
         needed_fit = _KEYWORD_SHARE * max(statement.fit for statement in own)
         units = {unit for statement in own if statement.fit >= needed_fit for unit in statement.units}
-        has_keywords = keywords.fit(analyze(other.source.excerpt.text)) >= max(needed_fit, 1)
+        has_keywords = keywords.fit(analyze(other.source.excerpt.text)) >= 1
         is_repeated = away is not None and away <= _REPEATED_DISTANCE
-        for statement in sorted(self._statements[other], key=lambda statement: -statement.fit):
+        for statement in sorted(self._statements(other), key=lambda statement: -statement.fit):
             is_same_matter, has_change = statement.fit >= max(needed_fit, 1), is_change(statement.text)
             if units:  # Only a figure replaces a figure.
                 replaces = statement.units & units and (is_same_matter or is_repeated or (has_change and has_keywords))
             else:
                 replaces = is_same_matter and (has_change or is_repeated)
-            if replaces:
+            if replaces and hit.score - other.score <= margin * (_CHANGE_LEEWAY if units and has_change else 1):
                 return replace(other, source=replace(other.source, spans=(statement.span,)))
         return None
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -18,7 +19,8 @@ from dcnr.answers.search.question import Question
 from dcnr.answers.search.vectors import distance, normalize
 from dcnr.documents.content.passages import HEADING_SEPARATOR
 from dcnr.documents.content.quotes import quotes_of
-from dcnr.documents.language.terms import Analyzed
+from dcnr.documents.language.sentences import ITEM
+from dcnr.documents.language.terms import Analyzed, terms
 
 _KEYWORD_PASSAGES, _DATED_PASSAGES, _NEAREST_PASSAGES = 20, 20, 40
 """Number of passages whose quotes are scored: from each FTS5 query, of the documents that a date names, and by their vectors."""
@@ -28,6 +30,8 @@ _KEYWORD_WEIGHT = 1.35
 """Weight of BM25, times the question's specificity where there are vectors."""
 _MENTION_PENALTY, _INFORMATIVE_WORDS = 0.27, 20
 """Score that a quote loses if it has no other words than the question, and the number of new words from which it loses none."""
+_AGENDA_PENALTY = 0.7
+"""Score that a quote loses if it only has the question's words as an item without notes."""
 _BARE_HEADING_WORDS = 2
 """A heading without text is only a quote if it has more new words than this, or a number."""
 _DATE_WEIGHT = 0.6
@@ -36,8 +40,9 @@ _OPENING_WEIGHT = 0.1
 """Further bonus of that document's first passage, which tells when a meeting was and who came."""
 _RECENCY_WEIGHT = 0.4
 """Lead of the newest quote over the oldest, times its BM25: of two decisions on the same matter, the later comes first."""
-_TOPIC_WEIGHT, _FOLLOW_UP_TOPIC_WEIGHT = 0.35, 0.7
+_TOPIC_WEIGHT, _FOLLOW_UP_TOPIC_WEIGHT = 0.15, 0.7
 """Weight of the topic relative to the last question: usually, and if that refers back."""
+_BARE_ITEM = re.compile(rf"(?m)^{ITEM.pattern}.*[^.\n]$(?!\n )")
 SURE_CERTAINTY = 0.5
 """A question means a document if it names its date with this certainty."""
 
@@ -150,15 +155,17 @@ def _quotes(sources: Sequence[Source], question: Question, meaning: Meaning | No
 
 def _scores(part: Part, hits: Sequence[Hit], meaning: Meaning | None, keyword_weight: float) -> dict[Hit, float]:
     """Scores quotes for the question or for its topic."""
-    asked = meaning.scope.scaled(meaning.vector(part.texts)) if meaning else None
+    asked = meaning.scope.distinctive(meaning.vector(part.texts)) if meaning else None
     distances = {hit: away for hit in hits if (away := hit.distance(asked)) is not None}
     nearest, farthest = min(distances.values(), default=0), max(distances.values(), default=0)
     mean_length = sum(hit.analyzed.terms.total() for hit in hits) / len(hits) or 1
     scores = {}
     for hit in hits:
         scores[hit] = keyword_weight * part.keywords.score(hit.analyzed, mean_length)
+        if _only_lists(hit.source, part.questions[-1]):
+            scores[hit] -= _AGENDA_PENALTY
         if hit in distances:
-            # An agenda item or a line of a form is nearer to a question than its answer is, because it has nothing else.
+            # A title or a line of a form is nearer to a question than its answer is, because it has nothing else.
             new_words = part.questions[-1].new_words(hit.source.excerpt.text)
             scores[hit] -= _DISTANCE_WEIGHT * distances[hit]
             scores[hit] -= _MENTION_PENALTY * max(1 - new_words / _INFORMATIVE_WORDS, 0)
@@ -166,6 +173,12 @@ def _scores(part: Part, hits: Sequence[Hit], meaning: Meaning | None, keyword_we
             fit = min(part.keywords.fit(hit.analyzed), 1)
             scores[hit] -= _DISTANCE_WEIGHT * (fit * nearest + (1 - fit) * farthest)
     return scores
+
+
+def _only_lists(quote: Source, question: Question) -> bool:
+    """Whether a quote has an item of the question's words alone, and nothing below it."""
+    items = _BARE_ITEM.findall(quote.excerpt.text)
+    return any(not question.new_words(item) and not question.terms.keys().isdisjoint(terms(item)) for item in items)
 
 
 def _date_bonuses(

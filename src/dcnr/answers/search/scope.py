@@ -12,6 +12,8 @@ _LISTS = load("scope", str)
 _GENERAL = _LISTS["general"].splitlines()
 """Examples of what needs no documents. A multilingual encoder recognizes them in other languages."""
 EXAMPLES = (*_GENERAL, *_LISTS["community"].splitlines())
+_SHARED_WEIGHT = 0.3
+"""Share of the examples' mean that is removed from a question for ranking."""
 _RIDGE = 0.5
 """Regularization of the probe, relative to the variance of the examples."""
 _PROBE_WEIGHT = 0.25
@@ -35,6 +37,11 @@ class Scope:
         """Scales unit vectors so that two examples have a mean :func:`~.vectors.distance` of 1. Each encoder has its own range of
         cosines, and a threshold in this unit follows it."""
         return vectors / np.float32(self._unit)
+
+    def distinctive(self, question: Vectors) -> Vectors:
+        """Scales a question's unit vector, and removes some of what all questions share, which would favor any text that resembles one."""
+        scaled: Vectors = self.scaled(question) - _SHARED_WEIGHT * self._mean
+        return scaled
 
     def score(self, question: Vectors, documents_distance: float) -> float:
         """Positive for a question about the community, given its scaled vector and its distance from the nearest quote."""

@@ -34,6 +34,16 @@ class Block:
     indent: int = -1
     """The column of an item's marker; -1 = it is no item."""
 
+    @property
+    def all_sentences(self) -> list[Place]:
+        """The sentences of the block and of all items below it, in their order."""
+        return sorted(place for part in self.walk() for place in part.sentences)
+
+    @property
+    def introduction(self) -> list[Place]:
+        """The sentence that stands before the block's items, if there is one."""
+        return [place for place in self.sentences if self.children and place < self.children[0].sentences[0]][-1:]
+
     def walk(self) -> Iterator[Block]:
         """Yields the block, and all items below it."""
         yield self

@@ -46,18 +46,17 @@ def _cut(text: str, blocks: Sequence[Block], introduction: list[Span]) -> Iterat
     """Packs neighboring blocks. A block that is too long is divided, and its items repeat the sentence above them."""
     short: list[list[Span]] = []
     for block in blocks:
-        whole = sorted(place.span for part in block.walk() for place in part.sentences)
+        whole = [place.span for place in block.all_sentences]
         if _words(text, whole) <= QUOTE_WORDS:
             short.append(whole)
             continue
         own = [place.span for place in block.sentences]
         yield from (introduction + quote for quote in _packed(text, short))
         short = []
-        for quote in _packed(text, ([span] for span in own)):
-            if not (block.children and quote == own[-1:]):  # Alone, it would only introduce the items.
-                yield introduction + quote
-        items_start = block.children[0].sentences[0].span if block.children else (0, 0)
-        yield from _cut(text, block.children, introduction + [span for span in own if span < items_start][-1:])
+        above_items = [place.span for place in block.introduction]
+        # Alone, the last sentence would only introduce the items.
+        yield from (introduction + quote for quote in _packed(text, ([span] for span in own)) if quote != above_items)
+        yield from _cut(text, block.children, introduction + above_items)
     yield from (introduction + quote for quote in _packed(text, short))
 
 
