@@ -179,7 +179,8 @@ async def test_an_item_of_a_long_list_comes_with_those_above_it_and_marked_cuts(
     store.add("groups", f"- Bees group\n{filler}", f"{filler}\n  - meets in the yellow shed\n{filler}")
     (found,) = await find(store, tmp_path, "Who meets in the yellow shed?")
     shown = texts(found)[0]
-    assert shown.startswith("- Bees group […]\n") and shown.endswith("[…]")
+    assert shown.startswith("- Bees group […]\n")
+    assert shown.endswith("[…]")
     assert "- meets in the yellow shed" in shown
     assert word_count(shown) < 100
 
@@ -192,7 +193,8 @@ async def test_a_short_table_comes_whole_and_a_long_one_with_its_caption_and_mat
     store.add("prices", "\n".join(["In euros\n", rows[0], students[0], *rows[1:], students[1]]))
     (found,) = await find(store, tmp_path, "student dues")
     shown = texts(found)[0]
-    assert shown.startswith("In euros") and all(row in shown for row in students)
+    assert shown.startswith("In euros")
+    assert all(row in shown for row in students)
     assert ({row in shown for row in rows}, "[…]" in shown) == ({groups == 3}, groups > 3)
 
 

@@ -77,9 +77,9 @@ class Versions:
         for other in self._hits:
             if other.score < hit.score - _CHANGE_LEEWAY * _SCORE_MARGIN or other.source.document == hit.source.document:
                 continue
-            if is_newer(self._date(other), own.date) or not own.applies:
-                if version := self._as_version(other, hit):
-                    others.append(version)
+            may_replace = is_newer(self._date(other), own.date) or not own.applies
+            if may_replace and (version := self._as_version(other, hit)):
+                others.append(version)
         best = max(others, key=self.standing, default=None)
         return best if best and (own.applies or self.standing(best).applies) else None
 
