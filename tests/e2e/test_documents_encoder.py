@@ -127,6 +127,16 @@ def test_a_producer_with_the_small_encoder_is_offered_the_default_until_she_has_
         assert (encoder_of(address), offer in run(address, "status", typed="")) == (id, False)
 
 
+def test_search_shows_a_quote_with_its_cuts_and_json_the_whole_passage(address, tmp_path, monkeypatch):
+    monkeypatch.setattr("dcnr.cli.documents.state_folder", lambda: tmp_path / "state")
+    before, after = (" ".join(f"Boat {number} is washed {time}." for number in range(14)) for time in ("first", "last"))
+    (file := tmp_path / "rules.md").write_text(f"{before}\n\nThe kiln is fired on Fridays.\n\n{after}")
+    run(address, "documents", "add", file)
+    quote = run(address, "documents", "search", "kiln").partition("[1] rules.md\n")[2].strip()
+    assert (quote[:3], "The kiln is fired on Fridays." in quote, quote[-3:]) == ("[…]", True, "[…]")
+    assert run(address, "documents", "search", "kiln", "--json")["text"].startswith(before)
+
+
 def test_an_impossible_date_is_a_usage_error(address):
     assert "expected a date" in run(address, "documents", "date", 7, "2025-02-30", code=2)
 
