@@ -64,7 +64,8 @@ class Club(Orchestrator):
 
             async def find(*texts):
                 await library.refresh(wait=True)
-                return await corrections.find(turns(*texts), await library.search(turns(*texts)))
+                findings = await library.find(turns(*texts), "2026-01-01")
+                return await corrections.find(turns(*texts), findings.sources)
 
             yield find
 

@@ -9,6 +9,7 @@ import pytest
 
 from dcnr.answers.corrections.paraphrases import Matcher, is_nearly_identical
 from dcnr.answers.search.encoder import Encoder
+from dcnr.answers.search.scope import EXAMPLES, Scope
 
 QUESTIONS = Path(__file__).parent / "questions"
 
@@ -68,9 +69,15 @@ def test_no_hard_near_miss_is_served_without_a_model(name):
 
 
 @pytest.mark.trial
-async def test_with_the_default_encoder_at_most_one_of_30_near_misses_matches(default_encoder):
-    async with aclosing(Encoder(default_encoder)) as encoder:
-        counts = await matched("held_out.txt", encoder.encode)
+@pytest.mark.parametrize("name", ["small_encoder", pytest.param("default_encoder", marks=pytest.mark.trial(long=True))])
+async def test_with_an_encoder_at_most_one_of_30_near_misses_matches(request, name):
+    async with aclosing(Encoder(request.getfixturevalue(name))) as encoder:
+        scope = Scope(await encoder.encode(EXAMPLES))
+
+        async def scaled(texts):
+            return scope.scaled(await encoder.encode(texts))
+
+        counts = await matched("held_out.txt", scaled)
     by_words = await matched("held_out.txt")
     print(f"with the encoder: {counts}; without: {by_words}")  # noqa: T201
     assert counts["near misses"] <= 1

@@ -43,20 +43,19 @@ async def ask(page, person, question):
     await page.get_by_label("Your message").fill(question)
     await press(page, "Send")
     await page.locator(".assistant .actions").wait_for()
-    return await page.locator(".markdown").inner_text()
+    return await page.locator(".assistant").inner_text()
 
 
 async def correct(page, ana):
     assert "Anna Berg" in await ask(page, ana, QUESTION)
-    await look(page, "wrong", "Board · 2023")
-    assert (await page.locator("mark").first.inner_text()).startswith("Anna")
-    await press(page, "[1]")
+    await look(page, "wrong", "Board", "2023")
+    await page.locator(".quote").get_by_role("link", name="Board").click()
     await page.get_by_label("Passage").get_by_text("Lena Roth").wait_for()
     assert "IBAN" not in await page.content()
     await press(page, "Close")
 
     await press(page, "Write a better one")
-    await page.get_by_label("Better answer").fill(f"{RIGHT} [1]")
+    await page.get_by_label("Better answer").fill(RIGHT)
     await page.get_by_label("Find the right passage").fill("Omar accounts")
     await press(page, "Search")
     await look(page, "search", DECISION)
@@ -68,13 +67,14 @@ async def correct(page, ana):
 
 
 async def leave_unanswered(page, local, cem):
-    assert "Anna Berg" not in await ask(page, cem, UNANSWERED)
-    await look(page, "declined", "Let the model guess")
+    await ask(page, cem, UNANSWERED)
+    await look(page, "declined", "I could not find a sure answer")
     await press(page, "Submit the question")
     await page.get_by_role("dialog").get_by_role("button", name="Submit").click()
     await shows(page, "Question submitted")
-    await press(page, "Let the model guess")
-    await look(page, "guess", "The model's own guess", "Anna Berg")
+    await press(page, "Explain")
+    await page.locator(".explanation .markdown", has_text="Anna Berg").wait_for()
+    await look(page, "explained", "The model's own words")
     await visit(page, cem, "examples")
     await page.locator(".state", has_text="Unanswered").wait_for()
 
@@ -89,16 +89,18 @@ async def leave_unanswered(page, local, cem):
 async def correct_a_list(page, ben):
     await ask(page, ben, "How do I get refunds for a receipt?")
     await look(page, "list", "Wait a week")
-    assert await page.locator("blockquote ol > li").count() == 3
-    assert await page.locator("blockquote ol ul > li").all_inner_texts() == ["A photo is not enough"]
+    markers = await page.locator(".quote .marker").all_inner_texts()
+    assert [marker.strip() for marker in markers] == ["1.", "-", "2.", "3."]
+    await page.locator(".quote").get_by_text("A photo is not enough").wait_for()
     assert await page.locator("blockquote button").count() == 0
-    assert await page.locator(".sources .verbatim").count() == 0
 
     await press(page, "Write a better one")
-    assert await page.get_by_label("Better answer").input_value() == f"{WRONG} [1]"
+    assert await page.get_by_label("Better answer").input_value() == ""
     await page.get_by_label("Better answer").fill("Do this within a month:")
+    await page.get_by_text("Choose the text that answers").click()
+    await page.get_by_label("This answers it").first.check()
     await page.get_by_text("Passages and preview").click()
-    await look(page, "list-kept", "Quoted below the answer")
+    await look(page, "list-kept", "1 chosen")
     async with page.expect_request("**/api/v1/submissions") as submitted:
         await press(page, "Submit")
     (example,) = (await submitted.value).post_data_json["examples"]
@@ -127,7 +129,7 @@ async def test_a_reviewed_correction_answers_its_question_until_it_is_withdrawn(
         await press(page, "Approve")
         await shows(page, "Nothing waits for your review.")
 
-        assert RIGHT not in await ask(page, cem, PARAPHRASE), "this model has no gate that could confirm it"
+        assert RIGHT not in await ask(page, cem, PARAPHRASE), "this model cannot confirm it"
         assert RIGHT in await ask(page, cem, RETYPED)
         await look(page, "community", "The community's answer of", QUESTION, DECISION)
         assert await page.locator(".assistant .actions button").all_inner_texts() == [
@@ -136,7 +138,7 @@ async def test_a_reviewed_correction_answers_its_question_until_it_is_withdrawn(
             "Retry",
         ]
         await press(page, "Ask the model instead")
-        await page.locator(".markdown", has_text="Anna Berg").wait_for()
+        await page.locator(".quote", has_text="Anna Berg").wait_for()
 
         await visit(page, ana, "documents")
         await page.get_by_text("board-2023.md").click()

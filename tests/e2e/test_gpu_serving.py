@@ -2,17 +2,13 @@
 
 import asyncio
 import json
-import socket
 import subprocess
-from contextlib import aclosing, asynccontextmanager
-from unittest.mock import AsyncMock
+from contextlib import aclosing
 
-import aiohttp
 import pytest
 from typer.testing import CliRunner
 
 import dcnr
-from dcnr.answers.gate import calibration
 from dcnr.cli.main import app
 from dcnr.client.inference import Answers
 from dcnr.config import LIMITS
@@ -23,13 +19,11 @@ from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.weight_formats import GGUF_COPY
 from dcnr.protocol import messages as m
-from dcnr.roles.gateway import GatewayOptions, serve_gateway
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import small_qwen3
-from tests.e2e.test_gate import REQUEST
+from tests.e2e.test_pointer import SEARCHED, ask, gateway
 from tests.e2e.test_shared_base import mapping
 from tests.e2e.test_trusted_documents import add_document
-from tests.gateway.test_gate import background
 from tests.gpu_serving.devices import decoder_processes, use_lavapipe, use_llama_cpp
 from tests.waiting import until
 from tests.without_torch import light_python
@@ -93,22 +87,6 @@ async def response(answers, **options):
     return [token for chunk in chunks for token in chunk.tokens], chunks[-1].fingerprint, chunks[-1].peer
 
 
-@asynccontextmanager
-async def gateway(address, home):
-    options, stopping = GatewayOptions(network=address, listen="127.0.0.1:0", home=home, keys=("k",)), asyncio.Event()
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        async with (
-            asyncio.TaskGroup() as tasks,
-            aiohttp.ClientSession(url, headers={"Authorization": "Bearer k"}) as session,
-        ):
-            tasks.create_task(serve_gateway(options, listener, dcnr.AsyncClient(address), stopping, asyncio.Event()))
-            try:
-                yield session
-            finally:
-                stopping.set()
-
-
 async def explained(local, subject):
     done = await asyncio.to_thread(CliRunner().invoke, app, ["explain", subject, "--network", local.address])
     assert done.exit_code == 0, done.output
@@ -117,9 +95,6 @@ async def explained(local, subject):
 
 async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkeypatch):
     use_lavapipe(monkeypatch)
-    monkeypatch.setattr(
-        calibration, "_measure", AsyncMock(return_value=calibration.Threshold(-40))
-    )  # The weights are random.
     monkeypatch.setattr("dcnr.answers.library._PATIENCE_S", 60)
     needs = memory(rewritten(analyse(model.definition), SERVING), "int8", LIMITS)
     with Network(tmp_path / "network", 1, 1, gpu=True, memory_bytes=2 * needs.fixed + needs.least) as local:
@@ -134,13 +109,9 @@ async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkey
             assert not mapping(tmp_path), "the CPU's weights have left the memory"
 
             async with gateway(local.address, tmp_path / "gateway") as session:
-                await session.get("/api/v1/serving")
-                await background()
-                answer = await (await session.post("/v1/chat/completions", json=REQUEST)).json()
-                assert answer["answer_type"] == "documents"
-                assert answer["system_fingerprint"].endswith(state.serving_class)
-                usage = answer["usage"]  # The gate has run on the GPU too.
-                assert usage["prompt_tokens_details"]["cached_tokens"] > usage["prompt_tokens"] / 2
+                answer = await ask(session)
+                assert answer["lead_in"] != SEARCHED
+                assert answer["system_fingerprint"].endswith(state.serving_class), "the pointer has run on the GPU"
                 schema = {"type": "json_schema", "json_schema": {"name": "day", "schema": SCHEMA}}
                 body = {
                     "messages": [{"role": "user", "content": "When?"}],

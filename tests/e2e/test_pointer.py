@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 
 import aiohttp
 import pytest
@@ -18,6 +19,7 @@ from dcnr.roles.text_models import TextModel
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import small_qwen3
 from tests.gateway.member import user
+from tests.waiting import until
 
 QUESTION, SEARCHED = "When does the pool open at our club?", "The search found this text:"
 POOL = Passage(title="", text=f"The pool opens at 7.{small_qwen3.END}")
@@ -43,6 +45,11 @@ async def gateway(address, home):
 async def ask(session, question=QUESTION):
     body = {"model": "current+documents", "messages": user(question)}
     return await (await session.post("/v1/chat/completions", json=body)).json()
+
+
+def is_pointing(session, loop):
+    """Asks from another thread. Nothing but these questions makes the PNode load the model."""
+    return asyncio.run_coroutine_threadsafe(ask(session), loop).result()["lead_in"] != SEARCHED
 
 
 async def correct(net, question, answer):
@@ -80,8 +87,7 @@ async def test_a_ready_replica_points_and_quotes_and_corrections_outlast_it(tmp_
             added = await net.add_document(DocumentText(name="pool", title="", source_sha256="", passages=(POOL,)))
             await net.keep_addressing(added["id"])  # It has a chat template's marker.
             async with gateway(local.address, tmp_path / "gateway") as session:
-                while (await ask(session))["lead_in"] == SEARCHED:  # Only the questions make the PNode load the model.
-                    await asyncio.sleep(0.1)
+                await asyncio.to_thread(until, partial(is_pointing, session, asyncio.get_running_loop()))
             async with gateway(local.address, tmp_path / "gateway") as session:
                 with_replica = await ask(session)
                 await correct(net, "Who is the coach?", "Cem is.")
