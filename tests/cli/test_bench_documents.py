@@ -7,12 +7,14 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from huggingface_hub import constants
 
 import dcnr
+from dcnr.answers.search.encoder import DEFAULT_ENCODER
 from dcnr.client.evaluation.grading import GatewayAnswer
 from dcnr.devtools.bench import documents, documents_meaning, documents_scale
 from dcnr.devtools.bench.documents_questions import question_sets
-from tests import small_qwen3
+from tests import hub_server, small_qwen3
 from tests.answers import tiny_encoder
 from tests.answers.store import CLUB
 from tests.cli.test_usage import dcnr as command
@@ -140,19 +142,26 @@ def test_a_malformed_question_is_named_by_its_line(tmp_path):
 
 
 @pytest.mark.trial(long=True)
-def test_the_evidence_of_the_fictional_clubs_reaches_the_model(default_encoder):
+def test_the_fictional_clubs_get_their_evidence_and_quotes():
+    tiny_encoder.downloaded_folder(DEFAULT_ENCODER)  # The benchmark packs it.
     figures = {row["figure"]: row["value"] for row in documents.measure(1, CLUBS)}
     assert figures["rowing, dcnr: whole evidence"] >= 48
-    assert figures["garden, dcnr: whole evidence"] >= 24
+    assert figures["garden, dcnr: whole evidence"] >= 27
+    assert figures["rowing, search: right"] >= 45
+    assert figures["rowing, search: wrong"] == 0
 
 
 @pytest.mark.trial(long=True)
-def test_it_asks_two_versions_and_withholds_the_evidence(default_encoder, tmp_path):
+def test_it_asks_two_versions_and_withholds_the_evidence(tmp_path, monkeypatch):
     folder, model = question_set(tmp_path, TICKET, SAUNA), str(small_qwen3.write(tmp_path / "model"))
     sources = Path(dcnr.__file__).parents[1]
-    figures = {
-        row["figure"].removeprefix(folder.name): row for row in documents.measure(1, folder, model, baseline=sources)
-    }
+    monkeypatch.setattr("dcnr.platform.machine.cache_folder", lambda _: tmp_path / "vectors")
+    with hub_server.running(tmp_path / "cache", monkeypatch) as hub:
+        hub.add(DEFAULT_ENCODER, tiny_encoder.write_folder(tmp_path / "encoder"))
+        monkeypatch.setenv("HF_ENDPOINT", constants.ENDPOINT)  # For the commands that the benchmark runs.
+        monkeypatch.setenv("HF_HUB_CACHE", constants.HF_HUB_CACHE)
+        rows = list(documents.measure(1, folder, model, baseline=sources))
+    figures = {row["figure"].removeprefix(folder.name): row for row in rows}
     assert [figures[f", {side}: whole evidence"]["value"] for side in ("dcnr", "baseline")] == [1, 1]
     assert figures[": time to the whole answer, facts"]["value"] > 0
     assert [figures[f", {side}: right"]["value"] for side in ("search", "dcnr", "baseline")] == [1, 1, 1]
