@@ -99,9 +99,9 @@ async def chat(tour, model):
     assert await page.locator("dialog, .sheet, .audience").evaluate_all(SCROLL) == [False] * 3
     await tour.press("common.cancel")
     model.says, model.fails = "The", Unavailable(TECHNICAL)
-    await tour.press("answer.retry")
+    await tour.press("answer.explain")
     await tour.press("chat.settings")
-    await tour.look("failure", ".assistant .failure")
+    await tour.look("failure", ".explanation .failure")
     await tour.press("chat.list")
     await tour.look("chats", ".chats")
 

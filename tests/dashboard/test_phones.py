@@ -228,7 +228,7 @@ async def test_the_start_screen_has_one_header_row_suggests_questions_and_claims
         await shows(page, "house rules")
         assert "loading" not in await page.inner_text("main")
         await (await held.get()).continue_()
-        await shows(page, "no machine is ready")
+        await shows(page, "The model is not available now. You can still ask")
         assert "loading" not in await page.inner_text("main")
         header = page.locator("header.top")
         assert (await header.inner_text()).split() == ["DCNR", "Ana"]

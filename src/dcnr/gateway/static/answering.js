@@ -4,8 +4,8 @@
 //
 // The item, a run, has the `question`, its index `at`, further `fields` of the request, the `answer` so far, the time
 // `movedMs` at which that has last grown, and the error that it `waitsAfter`. If it succeeds, it `replaces` those texts
-// of the messages from `at` on, and deletes their `drafts`. A run with the field `guess` replaces no message: it becomes
-// the `explanation` of the question's answer.
+// of the messages from `at` on, and deletes their `drafts`. A run with the field `guess` replaces no message: it
+// becomes the `explanation` of the question's answer.
 
 import { complete, EMPTY } from "./completion.js";
 import { announce, conversationOf, runItem, update, updateMessage, useChanges } from "./conversations.js";

@@ -7,7 +7,7 @@ import { t } from "./texts.js";
 import { html, useEffect, useState } from "./vendor/htm-preact.js";
 import { documentDate } from "./words.js";
 
-const ITEM = /^( *)((?:[-–*+·•◦▪‣☐☑☒]|\(?\w{1,3}\)|(?:\d{1,3}\.)+|[a-z]\.) )?/;
+const ITEM = /^( *)(?:([•◦▪‣☐☑☒]|(?:[-–*+·]|\(?(?:\d{1,3}|[a-z])\)|(?:\d{1,3}\.)+|[a-z]\.)(?= )) ?)?/;
 const CELL_SEPARATOR = " | ";
 const MARK = "**";
 
@@ -27,8 +27,8 @@ export function withQuotes(answer, quotes) {
   };
 }
 
-// Returns the quotes that are `shown` already, and below them the others of the gateway's answer. If the model `isSure`,
-// its choice is the first of those. If there is none, it leads the gateway's `quotes`, unless their dates order them.
+// Returns the quotes that are `shown` already, and below them the others of the gateway's answer. If the model
+// `isSure`, its choice is the first of those. Without any, it leads the gateway's `quotes`, unless dates order them.
 export function joined(shown, quotes, isSure) {
   const kept = shown.map((old) => quotes.find((quote) => overlap(old, quote)) ?? old);
   const added = quotes.filter((quote) => !kept.includes(quote));
@@ -45,20 +45,22 @@ export function withoutRemoved(message, removed) {
 
 // One line of a quote. Its only markup is the mark: a Markdown parser would number items anew, and link addresses.
 function Line({ line }) {
-  const [first, ...rest] = line.replace(/\\(.)|\*\*/g, (_, escaped) => escaped ?? "\n").split("\n");
-  const [start, indent, marker] = ITEM.exec(first);
-  const isRow = !start && line.includes(CELL_SEPARATOR);
-  function styled(piece, at) {
-    const marked = (text) => (at % 2 ? html`<mark>${text}</mark>` : text);
-    // A table's row breaks between its cells.
-    const cell = (text, column, all) =>
-      html`<span class="cell">${marked(column < all.length - 1 ? `${text} |` : text)}</span>${" "}`;
-    return isRow ? piece.split(CELL_SEPARATOR).map(cell) : marked(piece);
-  }
+  const text = line.replace(/\\(.)|\*\*/g, (_, escaped) => escaped ?? "\n"); // Line feeds enclose the mark.
+  const [start, indent, marker] = ITEM.exec(text);
+  const cells = text.slice(start.length).split(CELL_SEPARATOR);
+  let isMarked = false;
+  const styled = (words) =>
+    words.split("\n").map((piece, at) => {
+      if (at > 0) isMarked = !isMarked;
+      return isMarked && piece ? html`<mark>${piece}</mark>` : piece;
+    });
+  // A table's row breaks between its cells.
+  const cell = (words, column) =>
+    html`<span class="cell">${styled(column < cells.length - 1 ? `${words} |` : words)}</span>${" "}`;
   return html`
-    <p class=${isRow ? "cells" : "line"} style=${{ "--indent": indent.length }}>
-      ${marker && html`<span class="marker">${marker}</span>`}
-      <span>${[first.slice(start.length), ...rest].map(styled)}</span>
+    <p class=${cells.length > 1 && "cells"} style=${{ "--indent": indent.length }}>
+      ${marker && html`<span class="marker">${marker}${" "}</span>`}
+      <span>${cells.length > 1 ? cells.map(cell) : styled(cells[0])}</span>
     </p>`;
 }
 

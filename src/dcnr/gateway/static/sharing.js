@@ -27,8 +27,9 @@ const Text = ({ label, tone = "", below, children }) =>
 function Answers({ example: { chosen, rejected, quotation, passages } }) {
   const quotes = quotation && html`<${ExampleQuotes} quotation=${quotation} />`;
   const leftOut = passages && /[:：]$/.test(rejected) && html`<p class="muted note">${t("example.left_out")}</p>`;
+  const belowRejected = (!chosen && quotes) || leftOut;
   return html`
-    ${rejected && html`<${Text} label=${t("example.bad")} tone="bad" below=${(!chosen && quotes) || leftOut}>${rejected}<//>`}
+    ${rejected && html`<${Text} label=${t("example.bad")} tone="bad" below=${belowRejected}>${rejected}<//>`}
     ${chosen && html`<${Text} label=${t("example.good")} tone="good" below=${quotes}>${chosen}<//>`}`;
 }
 
@@ -137,8 +138,8 @@ function fitted(me, example) {
   return { ...example, prompt };
 }
 
-// Returns `example` with the passages whose ids are `ticked` as its quotes, and with the `attached` ones. Its good answer
-// cites both.
+// Returns `example` with the passages whose ids are `ticked` as its quotes, and with the `attached` ones. Its good
+// answer cites both.
 function withSources(example, ticked, attached) {
   const own = (example.passages ?? []).map((id, at) => ({ id, excerpt: example.excerpts?.[at] }));
   const quoted = own.filter(({ id, excerpt }) => excerpt && ticked.includes(id));
