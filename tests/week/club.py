@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 from huggingface_hub import constants
+from safetensors.numpy import load_file, save_file
 
 from dcnr.answers.search.encoder import DEFAULT_ENCODER
 from dcnr.devtools.namespaces import run
@@ -31,6 +32,15 @@ LOST_SERVER = "## If the server is lost"
 """The heading from which ``disaster.py`` has the page's commands."""
 BALLOT_SIDE = "ballot-side"
 FROM_CACHE = {"HF_HUB_CACHE": constants.HF_HUB_CACHE, "HF_HUB_OFFLINE": "1"}
+
+
+def write_blind_encoder(folder):
+    """Writes a tiny encoder that gives all texts the same vector. Keywords then rank the quotes, which random vectors would shuffle."""
+    file = tiny_encoder.write_folder(folder) / "model.safetensors"
+    weights = {name: weight * (not name.endswith("attn.Wo.weight")) for name, weight in load_file(file).items()}
+    weights["final_norm.weight"][1:] = 0  # An axis has no rounding errors, which search would scale up.
+    save_file(weights, file, {"format": "pt"})
+    return folder
 
 
 class Club:
@@ -106,10 +116,10 @@ class Club:
         machine.variables |= {"DCNR_JOIN_NAME": name, "DCNR_JOIN_LOW_PRIORITY": "false"}
         return machine
 
-    def offer_tiny_models(self, proposed=None):
+    def offer_tiny_models(self, proposed=None, encoder=DEFAULT_ENCODER):
         """Gives the server a hub with a tiny encoder and a small chat model, by default that of the other tutorials."""
         hub = self._world.offer_model(self.server)
-        hub.add(DEFAULT_ENCODER, tiny_encoder.write_folder(self._folder / "encoder"))
+        hub.add(encoder, write_blind_encoder(self._folder / "encoder"))
         if proposed:
             for name in FOR_COMMUNITIES:
                 hub.add(name, proposed)

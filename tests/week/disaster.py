@@ -110,8 +110,8 @@ class Disaster:
     async def _ask_on_the_phone(self, tab):
         """The page notices the new server by itself, and still has its conversations."""
         await tab.get_by_text(OUTAGE).wait_for(state="hidden")
-        assert "Tuesday" in await phone.ask(tab, texts.QUESTION)
-        await tab.locator(".citation").first.wait_for()
+        await phone.expect_quote(tab, texts.QUESTION, texts.QUOTE)
+        assert "Tuesday" in await phone.explain(tab)
         assert await tab.evaluate("window.wasOpenBefore"), "the page was loaded again"
         assert EARLIER_QUESTION in await tab.evaluate("JSON.stringify(localStorage)")
 

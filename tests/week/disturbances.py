@@ -27,14 +27,14 @@ def disturb(internet, club, target, way):
     owner, services = SERVICES[target]
     machine = getattr(club, owner)
     if way == STOP:
-        return _stopped(machine, services)
+        return stopped(machine, services)
     # The kernel answers for a single process, and closes its connections. A whole machine falls silent.
     silent = None if target in ("orchestrator", "gateway") else machine.host
     return (_killed if way == KILL else _frozen)(machine, services, silent)
 
 
 @contextmanager
-def _stopped(machine, services):
+def stopped(machine, services):
     for service in reversed(services):
         machine.run(f"dcnr service stop {service}")
     yield

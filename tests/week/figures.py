@@ -58,8 +58,7 @@ def report(journal, memory_mib, *, enforced):
     """All figures so far. ``enforced``: the server has run in a cgroup."""
     questions = journal.questions
     answered = [question for question in questions if not question.error]
-    # A reply of the gate has no usage.
-    tokens = [question.prompt_tokens for question in answered if question.prompt_tokens]
+    tokens = [question.prompt_tokens for question in answered]
     intervals = [later.begun - earlier.begun for earlier, later in pairwise(questions)]
     rate = f", one every {median(intervals):.0f} s (median)" if intervals else ""
     server = f"{peak_bytes(journal, 'server') >> 20} MiB, {'in a' if enforced else 'without a'} cgroup"
@@ -68,12 +67,7 @@ def report(journal, memory_mib, *, enforced):
     rows = [
         ("figure", "goal", "measured"),
         ("questions that are answered", "all", f"{len(answered)} of {len(questions)}{rate}"),
-        ("of these, declined by the gate", "", str(len(answered) - len(tokens))),
-        (
-            "prompt tokens of the others",
-            "",
-            f"{median(tokens):.0f} (median)" if tokens else "not measured",
-        ),
+        ("their prompt tokens", "", f"{median(tokens):.0f} (median)" if tokens else "not measured"),
         ("the PNode's summed PSS", f"<= {memory_mib} MiB", f"{peak_bytes(journal, 'pnode') >> 20} MiB"),
         ("first token during training, against without", f"<= {FIRST_TOKEN_GOAL}", _first_token(during, idle)),
         ("training between answers, against undisturbed", f">= {SPEED_GOAL}", _speed(journal)),

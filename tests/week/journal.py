@@ -13,7 +13,7 @@ class Question:
     first_token_s: float = 0.0
     prompt_tokens: int = 0
     computed_tokens: int = 0
-    """Tokens of the prompt that were not in the prefix cache. The gate's request puts the excerpts there."""
+    """Tokens of the prompt that were not in the prefix cache."""
     error: str = ""
 
 

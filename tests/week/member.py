@@ -1,4 +1,4 @@
-"""The member who keeps asking, whatever else happens."""
+"""The member who keeps asking, whatever else happens. He wants the model's own words, because quotes would also come without a PNode."""
 
 import http.client
 import threading
@@ -79,7 +79,7 @@ class Member:
             {"role": "system", "content": f"This is chat {len(self._journal.questions):03}."},
             {"role": "user", "content": self._size.question},
         ]
-        options = {"search_documents": True, "corrections": False, "stream_options": {"include_usage": True}}
+        options = {"search_documents": True, "guess": True, "stream_options": {"include_usage": True}}
         text, finished, has_sources = "", False, False
         for event in self._person.stream(
             "/v1/chat/completions", model="current", messages=messages, stream=True, **options

@@ -38,9 +38,9 @@ class Person:
         return self.call("me/machines/lend", url=f"https://{DOMAIN}")["commands"]["installed"]
 
     def ask(self, question):
-        """Returns the answer to a question, which must have sources in the documents."""
+        """Returns the model's own words from the documents. Unlike quotes, they show that a PNode answers."""
         chat = {"model": "current", "messages": [{"role": "user", "content": question}], "search_documents": True}
-        events = list(self.stream("/v1/chat/completions", stream=True, **chat))
+        events = list(self.stream("/v1/chat/completions", stream=True, guess=True, **chat))
         if not any(event.get("sources") for event in events):
             raise RequestFailed(f"expected an answer from the documents, found {events}")
         return "".join(choice["delta"].get("content") or "" for event in events for choice in event["choices"])

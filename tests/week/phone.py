@@ -44,10 +44,29 @@ async def ask(tab, question):
     return text
 
 
-async def correct(tab, question, better):
+async def expect_quote(tab, question, words):
+    """Asks, and checks that the answer's first quote has these words."""
+    answer = await ask(tab, question)
+    quotes = await tab.locator(".quote blockquote").all_inner_texts()
+    assert words in "".join(quotes[:1]), answer
+
+
+async def explain(tab):
+    """Returns the model's own words for the quotes on the page."""
+    await press(tab, "Explain")
+    explanation = tab.locator(".explanation", has=tab.get_by_role("button", name="Good"))
+    assert "The model's own words" in await explanation.inner_text()
+    return await explanation.locator(".markdown").inner_text()
+
+
+async def correct(tab, question, better, answering=""):
+    """``answering``: words of the passage that the author chooses as the answer's source."""
     await ask(tab, question)
     await press(tab, "Write a better one")
     await tab.get_by_label("Better answer").fill(better)
+    if answering:
+        await tab.get_by_text("Choose the text that answers").click()
+        await tab.get_by_role("listitem").filter(has_text=answering).get_by_label("This answers it").check()
     async with tab.expect_response(lambda reply: reply.url.endswith("/submissions") and reply.request.method == "POST"):
         await press(tab, "Submit")
     await shows(tab, "Submitted for review.")

@@ -17,13 +17,14 @@ from dcnr.session.release import WEIGHTS
 from dcnr.store.folder import FolderStore
 from dcnr.store.mirror.checking import check
 from dcnr.training.chat import HELD_OUT_LEAST
-from tests.dashboard.browser import overflowing_fonts
+from tests.dashboard.browser import overflowing_fonts, shows
 from tests.e2e.pages import Page
 from tests.e2e.test_tutorials import TUTORIALS, all_reach_all
 from tests.waiting import until
 from tests.week import figures, phone, texts
 from tests.week.club import DOMAIN
 from tests.week.disaster import Disaster
+from tests.week.disturbances import stopped
 from tests.week.events import Events
 from tests.week.journal import Phase
 from tests.week.member import Member
@@ -37,6 +38,8 @@ TRAINING_PATIENCE = 4
 """How many times as long as any other wait the rest of the second training may take."""
 LOST_SERVER = "lost server"
 """The phase after which the club has another server."""
+LAPTOP_OFF = "laptop off"
+"""The last phase before the first training."""
 REQUESTED = "training-1"
 """The name of the candidate that the organizer's button trains."""
 EXPECTED_TIME = re.compile(r"about \d+ (minute|hour)|less than a minute")
@@ -79,12 +82,13 @@ class Story:
         await phase("governing", self._govern)
         self._events = Events(self._ana, self._journal)
         self._member = Member(self._person("Cem"), self._size, self._journal)
-        await phase("calibration", self._await_calibration)
+        await phase("new instructions", self._fill_prefix_cache)
         await phase(figures.BASELINE, self._ask_idle_pnode)
         self._journal.phase = "week"
         with self._member.asking():
             await phase("corrections 1", self._correct, 1)
             await phase("review 1", self._review)
+            await phase(LAPTOP_OFF, self._ask_without_pnode)
             await phase("training 1", self._train_alone)
             await phase("opening vote 1", self._run, "dcnr vote show")
             await phase("ballots 1", self._vote)
@@ -132,7 +136,7 @@ class Story:
             club.replace_server()
         for service in ("orchestrator", "gateway"):
             club.server.run(f"dcnr service restart {service}")
-        if journal.phases[-1].name == "review 1":
+        if journal.phases[-1].name == LAPTOP_OFF:
             for action in ("stop", "delete"):  # Both fail if the session was never created.
                 self._ana.start(f"dcnr session {action} week1").process.wait()
         for phase, machine in (("joining", club.ana), ("volunteer", club.ben)):
@@ -160,25 +164,23 @@ class Story:
         }
 
     async def _ask_on_the_phone(self):
+        """The quote does not wait for the model's download, but its explanation does."""
         tab = self._tab
-        answer = await phone.ask(tab, texts.QUESTION)
-        assert "Tuesday" in answer, answer
-        await tab.locator(".citation").first.wait_for()
+        await phone.expect_quote(tab, texts.QUESTION, texts.QUOTE)
+        assert "Tuesday" in await phone.explain(tab)
         assert not await overflowing_fonts(tab)
         if folder := os.environ.get("SCREENSHOTS"):
-            await tab.screenshot(path=Path(folder) / "cited-answer.png")
+            await tab.screenshot(path=Path(folder) / "quoted-answer.png")
 
     def _govern(self):
         self._club.govern()
         self._club.server.run("dcnr service restart gateway")  # Now without the founder's key.
         self._run("dcnr charter propose")
 
-    async def _await_calibration(self):
-        """The gate's requests would disturb the measurements. Cem's question also puts the new instructions into his prefix cache."""
-        tab = self._tab
-        await tab.reload()
-        assert "Tuesday" in await phone.ask(tab, texts.QUESTION)
-        self._await_serving(lambda serving: serving["gate"] != "calibrating")
+    async def _fill_prefix_cache(self):
+        """Puts the charter's instructions into Cem's prefix cache, so that all measured questions find them there."""
+        assert "Tuesday" in self._person("Cem").ask(texts.QUESTION)
+        await self._tab.reload()
         self._notes["base"] = self._current()
 
     def _ask_idle_pnode(self):
@@ -190,7 +192,7 @@ class Story:
     async def _correct(self, week):
         tab = self._tab
         for question, better in texts.CORRECTIONS[week].items():
-            await phone.correct(tab, question, better)
+            await phone.correct(tab, question, better, texts.ANSWERING.get(question, ""))
         if week == 1:
             written = [await asyncio.to_thread(texts.long_example, self._size.model, LONGEST_EXAMPLE_TOKENS)]
         else:
@@ -205,6 +207,19 @@ class Story:
         reply = ben.call("review", after=0)
         while reply["next"]:
             reply = ben.call("review", submission=reply["next"]["id"], approve=True)
+
+    async def _ask_without_pnode(self):
+        """While the only PNode is off, the server still quotes the documents, and serves the reviewed corrections."""
+        tab = self._tab
+        question, better = next(iter(texts.CORRECTIONS[1].items()))
+        with self._member.absent():
+            with stopped(self._ana, ["join"]):
+                self._await_serving(lambda serving: not serving["ready"])
+                await phone.expect_quote(tab, texts.QUESTION, texts.QUOTE)
+                await shows(tab, "The search found this text")
+                assert better.removesuffix(".") in await phone.ask(tab, question)
+                await shows(tab, "The community's answer of")
+            self._await_serving(lambda serving: serving["ready"])
 
     def _train_alone(self):
         """Both steps compute the same examples. The member asks during the first, and the second is the undisturbed one."""
@@ -301,17 +316,17 @@ class Story:
         assert not command.process.poll(), command.screen
 
     def _finish_training(self, train, events):
-        """Checks that the corrections had their excerpts, and that no work had to take turns. Returns the number of examples."""
+        """Checks that the corrections had their excerpts and teach the pointer, and that no work had to take turns. Returns the number of examples."""
         self._wait(lambda: train.process.poll() is not None)
         screen = train.finish().screen
         self._journal.say(screen)
         count = int(re.search(r"community-v1: (\d+) approved examples", screen)[1])
         assert re.search(rf"passages, date and instructions: they add \S+ tokens to {count} examples", screen)
-        gate_examples = int(re.search(r"the gate: (\d+) more examples", screen)[1])
-        splits = f"{count + gate_examples} for training, 0 for validation"
+        pointer_examples = int(re.search(r"the pointer: (\d+) more examples", screen)[1])
+        splits = f"{count + pointer_examples} for training, 0 for validation"
         assert f"{splits}; the longest has {LONGEST_EXAMPLE_TOKENS:,} tokens" in screen
         assert not events("turn_over")
-        return count + gate_examples
+        return count + pointer_examples
 
     def _vote(self):
         tally = self._person("Ana").call("vote")

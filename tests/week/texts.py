@@ -76,12 +76,16 @@ when and where they meet. A motion must reach the chair a week before the meetin
 - The youth officer looks after the juniors, and finds helpers for the beginners' lessons.
 """,
 }
-"""Documents of the real week. For ``BROAD_QUESTION``, none of their passages clearly leads, so its excerpts are long."""
+"""Documents of the real week, of which many passages fit ``BROAD_QUESTION``."""
 INSTRUCTIONS = "Be brief."
 """The charter's instructions, which the tutorial sets."""
 QUESTION = "When does the club meet?"
+QUOTE = "The club meets on Tuesdays at 7 in the old mill"
+"""The documents' words that answer ``QUESTION``."""
+REQUEST = "Write a motto."
+"""A general request, which only a model can answer."""
 BROAD_QUESTION = "Who sets the fee?"
-"""The member's question in the real week, which gets long excerpts from ``FURTHER_DOCUMENTS``."""
+"""The member's question in the real week, whose prompt has several excerpts."""
 CORRECTIONS = {
     1: {
         "How much is the fee?": "It is 60 euros a year, and half of that for children and students.",
@@ -90,6 +94,8 @@ CORRECTIONS = {
     2: {"Who teaches the beginners?": "Tomas does, in the small room upstairs."},
 }
 """For each week, the better answers by question."""
+ANSWERING = {"How much is the fee?": "The fee is 60 euros"}
+"""For the corrections that teach the pointer, words of the passage that their author chooses."""
 BALLOT_QUESTIONS = (QUESTION, *CORRECTIONS[1], *CORRECTIONS[2])
 _PLAYERS = ("Ana", "Ben", "Cem", "Dora", "Emil", "Farah", "Tomas")
 _ATTEMPTS = 5
