@@ -17,7 +17,8 @@ ATTRIBUTION = "— "
 _QUOTED = re.compile(rf"(?:\A|\n\n)(?:\*[^\n*]++\*\n\n)?(?P<lines>(?:>.*\n)++)\n{ATTRIBUTION}(?=.*\[\d\]).*")
 """A quote in an answer, with the label "Earlier" above it and its source below."""
 _MARKUP = re.compile(
-    r"[\\`*<\[\]]|(?<![^\W_])_|_(?![^\W_])|~(?=~)|&(?=#?\w+;)|(?:^ *|(?<=[-+.)] ))(?:[#>=]|-(?=[- ]*$))", re.MULTILINE
+    r"[\\`*<\[\]]|(?<![^\W_])_|_(?![^\W_])|~(?=~)|&(?=#?\w+;)|(?:^ *|(?<=[-+.)] ))(?:[#>=]|-(?=(?:[- ]*-)?$))",
+    re.MULTILINE,
 )
 """Characters with which a document's text would become a link, a picture, HTML, emphasis or a citation."""
 _ADDED_MARKUP = re.compile(r"^> ?|\\(.)|\*\*", re.MULTILINE)
