@@ -84,6 +84,26 @@ async def test_only_a_recent_decision_leads_over_a_rule_without_a_date(tmp_path,
     assert (texts(found)[0] != RULE, set(relations(found))) == (leads, {""})
 
 
+async def test_a_later_quote_only_displaces_the_models_choice_if_it_may_contradict_it(tmp_path):
+    store = decided("We talked about a new locker room, and about the fee for the architect.")
+    (found,) = await find(store, tmp_path, "Is there a fee for a locker?")
+    index = [candidate.found.date for candidate in found.candidates].index("2024")
+    shown = reply(found, Choice(index, is_sure=True)).to_json()["quotes"]
+    assert [(quote["date"], quote["chosen"]) for quote in shown] == [("2024", True), ("2026-11-05", False)]
+
+
+async def test_of_minutes_only_the_item_with_all_its_notes_is_quoted(tmp_path):
+    store, notes = (
+        Store(**CLUB),
+        "\n".join(f"  - member number {number} has a long and firm opinion on it" for number in range(7)),
+    )
+    store.add("minutes", f"- Roof\n{notes}\n- Higher hedges\n{notes}\n  - dropped\n- Party\n{notes}", date="2026")
+    (found,) = await find(store, tmp_path, "What about higher hedges?")
+    lines = texts(found)[0].splitlines()
+    assert [line for line in lines if line.startswith("-")] == ["- Higher hedges"]
+    assert lines[-1] == "    - dropped […]"
+
+
 async def test_a_question_about_a_certain_time_gets_that_version_first(tmp_path):
     store = decided("The locker fee is raised to 30 euros.")
     store.add("old", "The locker fee is 10 euros.", date="2021-03-07")

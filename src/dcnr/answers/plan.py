@@ -23,9 +23,9 @@ from dcnr.documents.content.passages import Passage
 from dcnr.documents.grounding.own_words import without_citations
 from dcnr.documents.language.detection import asked_language
 
-_NONE_BIAS = 5.0
+_NONE_BIAS = 3.5
 """Logit bias of the reply that no quote answers. It only chooses the lead-in."""
-_SCORE_BIAS = 0.0
+_SCORE_BIAS = 2.0
 """Logit bias of a quote for each unit of its score in the search, relative to the best."""
 
 _UNCONFIRMED_BIAS = 2.0

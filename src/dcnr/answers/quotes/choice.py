@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
+from itertools import combinations
 from typing import NamedTuple
 
 from dcnr.answers.quotes.quote import Quote, Sentence
 from dcnr.answers.quotes.reply import Reply
-from dcnr.answers.quotes.versions import Standing
+from dcnr.answers.quotes.versions import Standing, may_contradict
 from dcnr.answers.search.index import Source
 from dcnr.documents.language.detection import reply
 from dcnr.people.examples import EXAMPLE_PASSAGES
@@ -55,8 +56,8 @@ def quoted_reply(candidates: Sequence[Candidate], choice: Choice | None, languag
     quotes = [version.quote for version in versions]
     while len(merged_sources(source for quote in quotes for source in quote.sources)) > EXAMPLE_PASSAGES:
         quotes.pop()
-    if choice and choice.marked:
-        quotes = _with_mark(quotes, choice.marked, chosen)
+    if choice and choice.is_sure:
+        quotes = _with_choice(quotes, chosen.found, choice.marked)
     shown = [source for quote in quotes for source in quote.sources]
     ids = {source.passage.id for source in shown}
     others = [candidate.found for candidate in candidates if candidate.found.passage.id not in ids]
@@ -70,7 +71,7 @@ def _lead_in(choice: Choice | None, language: str) -> str:
 
 
 def _joined(chosen: Sequence[Version], searched: Sequence[Version]) -> list[Version]:
-    """Returns the versions of the model's choice before those of the search's, unless all have dates. Then the valid one leads.
+    """Returns the versions of the model's choice before those of the search's, unless a later one may contradict an earlier one.
 
     A page already shows the search's quotes, so these stay as they are, and the others lose the sentences that they repeat."""
     joined: list[Version] = []
@@ -84,17 +85,26 @@ def _joined(chosen: Sequence[Version], searched: Sequence[Version]) -> list[Vers
         if left:
             joined.append(version._replace(quote=version.quote.only(left)))
     joined += [shown for shown in searched if shown not in joined]
-    if all(version.standing and version.quote.date for version in joined):
+    if any(_may_overrule(below, above) for above, below in combinations(joined, 2)):
         joined.sort(key=lambda version: version.standing or (), reverse=True)
     return joined
 
 
-def _with_mark(quotes: Sequence[Quote], marked: Sentence, chosen: Candidate) -> list[Quote]:
-    """Marks a sentence, unless another version or a newer quote stands above it, or it is all that its quote has."""
-    first, *others = quotes
-    if marked in first.sentences and marked in chosen.versions[0].quote.sentences and len(first.sentences) > 1:
-        first = replace(first, marked=marked)
-    return [first, *others]
+def _may_overrule(version: Version, other: Version) -> bool:
+    if not (version.standing and other.standing and version.quote.date and other.quote.date):
+        return False
+    if version.standing.applies != other.standing.applies:
+        return version.standing.applies
+    return version.standing > other.standing and may_contradict(version.quote.texts, other.quote.texts)
+
+
+def _with_choice(quotes: Sequence[Quote], found: Source, marked: Sentence | None) -> list[Quote]:
+    """Flags the quote with most of ``found``, and marks its sentence, unless a quote that may overrule it stands above."""
+    sentences = {(found.passage.id, span) for span in found.spans}
+    chosen = max(quotes, key=lambda quote: len(sentences.intersection(quote.sentences)))
+    if chosen is not quotes[0] or len(chosen.sentences) == 1:
+        marked = None
+    return [replace(quote, is_chosen=True, marked=marked) if quote is chosen else quote for quote in quotes]
 
 
 def merged_sources(sources: Iterable[Source]) -> list[Source]:

@@ -21,7 +21,7 @@ from dcnr.people.examples import EXAMPLE_PASSAGES
 
 CANDIDATES = 5
 """Number of quotes from which a model chooses."""
-_SURELY_GENERAL = -0.12
+_SURELY_GENERAL = -0.15
 """A question with a lower score of its scope is a general one, unless the documents have all its words."""
 _PARTIAL_FIT = 0.5
 """If one quote fits, a search by keywords also returns those with this share of the required keywords."""

@@ -28,6 +28,8 @@ class Quote:
     """Whether the section has text before the first of the parts, and after the last."""
     is_secondhand: bool = False
     """Whether its document only quotes the words that matter, so that they may be much older."""
+    is_chosen: bool = False
+    """Whether the model is sure that it answers the question."""
     marked: Sentence | None = None
     """The sentence that answers the question."""
 
@@ -39,6 +41,10 @@ class Quote:
     @property
     def sentences(self) -> list[Sentence]:
         return [(part.passage.id, span) for part in self.sources for span in part.spans]
+
+    @property
+    def texts(self) -> list[str]:
+        return [part.passage.text[start:end] for part in self.sources for start, end in part.spans]
 
     @property
     def date(self) -> str:
@@ -95,7 +101,8 @@ class Quote:
         if (excerpt.passage.id, span) != self.marked:
             return escaped(sentence)
         marker = item[0] if (item := ITEM.match(sentence)) else ""
-        return f"{escaped(marker)}**{escaped(sentence.removeprefix(marker).lstrip())}**"
+        words = sentence.removeprefix(marker).lstrip()
+        return f"{escaped(sentence.removesuffix(words))}**{escaped(words)}**"
 
 
 def quotes_in(quotation: Quotation, sources: Sequence[Source]) -> Iterator[Quote]:

@@ -41,6 +41,7 @@ class Reply:
         """The members of a response from which a page can show the quotes itself."""
         quotes = [
             {"text": quote.markdown, "label": quote.label, "date": quote.date, "relation": self._relation(position)}
+            | {"chosen": quote.is_chosen}
             | Quotation(tuple(quote.sentences), is_cut=quote.cuts[1]).to_json()
             for position, quote in enumerate(self.quotes)
         ]

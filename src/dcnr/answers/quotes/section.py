@@ -8,12 +8,14 @@ from itertools import groupby, islice, takewhile
 from sqlite3 import Connection
 
 from dcnr.answers.quotes.quote import Quote
+from dcnr.answers.search.dated import is_minutes
 from dcnr.answers.search.index import Source, select
 from dcnr.answers.search.keywords import Keywords
 from dcnr.documents.content.outline import Block, Place, outline
 from dcnr.documents.content.quotes import QUOTE_WORDS, word_count
 from dcnr.documents.grounding.decisions import continues, may_be_outcome
 from dcnr.documents.grounding.injection import omitted_spans
+from dcnr.documents.language.folding import fold_in_place
 from dcnr.documents.language.sentences import CELL_SEPARATOR, quote_depth, sentences
 from dcnr.documents.language.terms import analyze
 
@@ -60,9 +62,12 @@ class Section:
         """Returns the quote in its context, with the lists and tables of which it has a part. ``keywords`` choose the rows of a long table."""
         chosen = self._with_context()
         touched = frozenset(chosen)
+        label = fold_in_place(f"{self.found.name}\n{self.found.passage.title}")
         for root in self._roots:
-            if root.children:
-                chosen.update(self._list(root, touched, WHOLE_WORDS))
+            # In minutes, each item with notes is a matter of its own.
+            is_agenda = is_minutes(label, label) and any(item.children for item in root.children)
+            for block in root.children if is_agenda else [root]:
+                chosen.update(self._list(block, touched, WHOLE_WORDS))
         for rows in self._tables():
             if not touched.isdisjoint(rows):
                 chosen = chosen.difference(rows).union(self._rows(rows, keywords))
@@ -80,7 +85,8 @@ class Section:
             if self._words(chosen) >= _SHORT_WORDS or self._words([place]) > QUOTE_WORDS:
                 break
             chosen.add(place)
-        following = places[places.index(max(chosen)) + 1 :]
+        introductions = {place for root in self._roots for block in root.walk() for place in block.introduction}
+        following = takewhile(lambda place: place not in introductions, places[places.index(max(chosen)) + 1 :])
         chosen.update(islice(takewhile(self._is_remark, following), _REMARKS))
         touched = frozenset(chosen)
         for root in self._roots:

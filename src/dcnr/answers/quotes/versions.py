@@ -121,6 +121,12 @@ class Versions:
         return None
 
 
+def may_contradict(later: Sequence[str], earlier: Sequence[str]) -> bool:
+    """Whether the sentences of a later quote have the wording of a change, or a figure with the unit of an earlier one."""
+    units = {unit for sentence in earlier for unit in _units(sentence)}
+    return any(is_change(sentence) or units & _units(sentence) for sentence in later)
+
+
 def _units(sentence: str) -> set[str]:
     """Returns the units of a sentence's figures, without its dates and its own number. An agenda and a roll call have none."""
     for date in reversed(find_dates(sentence)):

@@ -125,12 +125,13 @@ def _heads(db: Connection, ids: list[str], *, only_minutes: bool) -> dict[str, s
         if first := opening(db, id):
             label = fold_in_place(f"{first.name}\n{first.passage.title}\n{first.passage.heading}")
             head = f"{label}\n{fold_in_place(first.passage.text[:_HEAD_CHARACTERS])}"
-            if not only_minutes or _is_minutes(label, head):
+            if not only_minutes or is_minutes(label, head):
                 heads[id] = head
     return heads
 
 
-def _is_minutes(label: str, head: str) -> bool:
+def is_minutes(label: str, head: str) -> bool:
+    """Whether a document is the minutes of a meeting, by its folded name and title, and by those with its beginning."""
     if _INVITATION.search(label) or _PERIODICAL.search(label):  # These only announce or mention a meeting.
         return False
     return bool(_MEETING.search(head) or _ATTENDANCE.search(head))

@@ -52,9 +52,7 @@ function begun({ sources = [], answer_type: type, setting, correction, generated
   // Where there are no documents, the answer gets no list of passages, not even an empty one.
   else if (sources.length || found.documents) Object.assign(answer, referencesOf(sources));
   if (!quotes?.length) return answer;
-  // Without a model's choice, the lead-in is still the search's.
-  const isSure = type === "documents" && Boolean(found.lead_in) && leadIn !== found.lead_in;
-  return withQuotes({ ...answer, leadIn, isSure }, joined(found.quotes ?? [], quotes, isSure));
+  return withQuotes({ ...answer, leadIn }, joined(found.quotes ?? [], quotes));
 }
 
 // Returns `answer` with what one `chunk` of the stream adds.

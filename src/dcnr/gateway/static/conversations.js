@@ -36,7 +36,6 @@ const OF_A_MESSAGE = {
   setting: "object",
   correction: "object",
   leadIn: "string",
-  isSure: "boolean",
   quotes: "object",
   explanation: "object", // The model's own words below its quotes, as a message.
 };

@@ -1,6 +1,5 @@
-// An answer that consists of quotes. It has a `leadIn`, whether the model `isSure`, and `quotes`, in the order in which
-// they have appeared on the page. A quote has the gateway's fields, and may be `chosen` by the model. Once its document
-// is removed, it only keeps its `passages`.
+// An answer that consists of quotes. It has a `leadIn`, and `quotes` in the order in which they have appeared on the
+// page. A quote has the gateway's fields. Once its document is removed, it only keeps its `passages`.
 
 import { Cited, usePassages } from "./sources.js";
 import { t } from "./texts.js";
@@ -9,7 +8,6 @@ import { documentDate } from "./words.js";
 
 const ITEM = /^( *)(?:([•◦▪‣☐☑☒]|(?:[-–*+·]|\(?(?:\d{1,3}|[a-z])\)|(?:\d{1,3}\.)+|[a-z]\.)(?= )) ?)?/;
 const CELL_SEPARATOR = " | ";
-const MARK = "**";
 
 const sentencesOf = ({ passages }) => passages.flatMap(({ id, spans }) => spans.map((span) => `${id} ${span}`));
 const overlap = (quote, other) => sentencesOf(quote).some((sentence) => sentencesOf(other).includes(sentence));
@@ -27,14 +25,10 @@ export function withQuotes(answer, quotes) {
   };
 }
 
-// Returns the quotes that are `shown` already, and below them the others of the gateway's answer. If the model
-// `isSure`, its choice is the first of those. Without any, it leads the gateway's `quotes`, unless dates order them.
-export function joined(shown, quotes, isSure) {
+// Returns the quotes that are `shown` already, and below them the others of the gateway's answer.
+export function joined(shown, quotes) {
   const kept = shown.map((old) => quotes.find((quote) => overlap(old, quote)) ?? old);
-  const added = quotes.filter((quote) => !kept.includes(quote));
-  const leads = quotes.length === 1 || quotes[0].text.includes(MARK) || quotes.some(({ date }) => !date);
-  const choice = isSure && (added[0] ?? (leads && quotes[0]));
-  return [...new Set([...kept, ...added])].map((quote) => (quote === choice ? { ...quote, chosen: true } : quote));
+  return [...new Set([...kept, ...quotes])];
 }
 
 // Returns a message without the text that it has quoted from the passages with the ids `removed`.

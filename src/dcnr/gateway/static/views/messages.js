@@ -117,9 +117,9 @@ function Actions({ me, draft, message, busy, mayRetry, onRedo, onRate }) {
 }
 
 // What a person can do besides rating: have quotes explained, submit an open question, or skip the community's answer.
-function Alternatives({ me, message: { type, quotes, isSure, explanation }, question, busy, onRedo, onExplain }) {
+function Alternatives({ me, message: { type, quotes, explanation }, question, busy, onRedo, onExplain }) {
   const button = (text, onClick) => html`<button class="quiet" disabled=${busy} onClick=${onClick}>${text}</button>`;
-  const isOpen = quotes ? !isSure : type === "declined";
+  const isOpen = quotes ? !quotes.some(({ chosen }) => chosen) : type === "declined";
   const buttons = [
     (quotes || isOpen) && !explanation && button(t("answer.explain"), onExplain),
     type === "correction" && button(t("answer.ask_model"), () => onRedo({ corrections: false })),
