@@ -225,7 +225,7 @@ def test_passages_are_trained_as_they_are_served_until_their_document_is_removed
     shown = club.run("train", "old", *TRAIN[:3], "--steps", 1)
     (first, *others), manifest = asyncio.run(training_rows(club, "community-v1"))
     ((asked, _),) = first.answers()
-    assert (len(others), asked) == (2, served["usage"]["prompt_tokens"])
+    assert (len(others), asked) == (3, served["usage"]["prompt_tokens"])
     # The gateway does not show its tokens, but others would have other probabilities.
     (again,) = club.call("v1/completions", **greedy, prompt=first.tokens[:asked], logprobs=0)["choices"]
     logprobs = [one["logprob"] for one in served["choices"][0]["logprobs"]["content"]]
@@ -234,7 +234,9 @@ def test_passages_are_trained_as_they_are_served_until_their_document_is_removed
     tokenizer = Tokenizer.from_file(str(tmp_path / "old-model" / "tokenizer.json"))
     assert first.tokens[:asked].count(tokenizer.token_to_id("<|im_end|>")) == len(prompt) + 1  # With the setting.
     assert pool.text in tokenizer.decode(first.tokens)
-    assert "left out: 2 too long" in club.run("train", "old", *TRAIN[:3], "--steps", 1, "--context", 180, "--detach")
+    [pointer] = [row for row in others if "Passage X: " in tokenizer.decode(row.tokens)]
+    assert pointer.tokens.count(tokenizer.token_to_id("<|im_end|>")) == 3
+    assert "left out: 3 too long" in club.run("train", "old", *TRAIN[:3], "--steps", 1, "--context", 180, "--detach")
 
     assert net.moderate(unused, "delete")["datasets"] == []
     assert f"community-v1 ({manifest.id[:12]})" in net.moderate(documents[pool.id], "delete")["datasets"]

@@ -72,8 +72,9 @@ class Writer:
             case "table":
                 return "\n".join(["| what | who |", "|---|---|", *(self._row() for _ in range(size))])
             case kind:
-                markers = [f"{number}." if kind == "steps" else "-" for number in range(1, size + 1)]
-                markers = [markers[0], *(self.random.choice([marker] * 3 + ["   -"]) for marker in markers[1:])]
+                is_nested = [False, *(self.random.random() < 0.25 for _ in range(size - 1))]
+                outer = (f"{number}." if kind == "steps" else "-" for number in count(1))
+                markers = ["    -" if nested else next(outer) for nested in is_nested]
                 return "\n".join([self.sentence(":"), "", *(f"{marker} {self.sentence()}" for marker in markers)])
 
     def _row(self):
@@ -135,6 +136,7 @@ def check(reply):
     assert serials == Counter(_SERIAL.findall(" ".join(by_id[id][slice(*span)] for id, span in spans).lower()))
     assert set(serials.values()) <= {1}
     assert "PLANTED" not in answer
+    assert "\\- **" not in answer, "a marked item stays an item"
     assert answer.count("**") <= 2 + answer.count("\\*")
 
 
