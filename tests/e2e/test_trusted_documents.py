@@ -54,7 +54,7 @@ def test_questions_and_passages_only_reach_machines_that_may_read_them_and_the_p
                 return json.load(response)
 
         def ask(key=nobody, model="current+documents", **fields):
-            body = {"model": model, "messages": messages, "max_tokens": 2, "truncation": "auto"}
+            body = {"model": model, "messages": messages, "guess": True, "max_tokens": 2, "truncation": "auto"}
             return call(key, "/v1/chat/completions", body | fields)
 
         def why_not(key):

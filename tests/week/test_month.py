@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -168,7 +169,7 @@ class Month:
         await pictured(ana, "documents")
         while NUMBER in (text := await answer(ben, FEE)):
             await ben.wait_for_timeout(4 * POLL_MS)
-        assert text.count("Club rules · Fees") == 1, text
+        assert re.findall(r"\d+ euros", text) == ["80 euros"], text
         await open_view(ben, "documents")
         await ben.get_by_role("searchbox").fill(FEE)
         await press(ben, "Search")
@@ -212,7 +213,7 @@ class Month:
         await pictured(ana, "health")
 
     async def _served_release(self):
-        assert "Tuesdays" in await answer(self.ben, texts.QUESTION)
+        assert "Tuesdays" in await answer(self.ben, texts.REQUEST)
         await press(self.ben, "Settings")
         shown = await self.ben.get_by_text("Version of the model").inner_text()
         await press(self.ben, "Settings")
