@@ -133,11 +133,11 @@ class MarkedClub(Club):
         assert status == 200, reply
         return json.loads(reply)
 
-    def ask(self, name, marker, tokens=4):
-        """Returns the status of a question about the documents that has a marker."""
+    def ask(self, name, marker, tokens=4, *, guess=True):
+        """Returns the status of a question about the documents that has a marker. Without ``guess``, the model only points."""
         messages = [{"role": "user", "content": f"What is the code of the safe, {TEXTS[marker]}?"}]
         chat = {"model": "current+documents", "messages": messages, "max_tokens": tokens, "min_tokens": tokens}
-        return sweeps.request(self.http, self.keys[name], "/v1/chat/completions", chat)[0]
+        return sweeps.request(self.http, self.keys[name], "/v1/chat/completions", chat | {"guess": guess})[0]
 
     def submit_approved(self, name, marker):
         examples = [{"prompt": [{"role": "user", "content": f"Who has {n}?"}], "chosen": TEXTS[marker]} for n in "1234"]

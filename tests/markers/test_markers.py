@@ -48,7 +48,7 @@ def test_a_week_with_a_guest_a_members_machine_and_a_liar(processes, endpoints):
     club.post("Eva", "me/questions", opened=True)
     club.load_on("liar", "Eva", "erased")
     with club.overloaded():
-        assert club.ask("Cem", "question") == 200
+        assert club.ask("Cem", "question") == club.ask("Cem", "question", guess=False) == 200
         until(lambda: club.ask("Eva", "erased") == 200 and club.node("liar").responses_wrong)
     until(club.publish_evidence)
     assert "erased" in club.holds("orchestrator")

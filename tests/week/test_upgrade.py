@@ -20,6 +20,7 @@ from tests.week.story import BALLOTS
 world = test_tutorials.world
 
 PATIENCE_S = 120
+OLD_ENCODER = "ibm-granite/granite-embedding-97m-multilingual-r2"
 FEE, BETTER = next(iter(texts.CORRECTIONS[1].items()))
 
 
@@ -29,7 +30,7 @@ class OldClub:
     def __init__(self, world, folder):
         self.club = club = Club(world, folder, tiny=False)
         self.laptop, self.people = club.ana, {}
-        club.offer_tiny_models(reciting_model.write(folder / "reciting", 2048))
+        club.offer_tiny_models(reciting_model.write(folder / "reciting", 2048), OLD_ENCODER)
         self._old_version = use_old_version(folder / "installation", source_folder())
 
     def found(self):
@@ -123,7 +124,7 @@ async def test_members_keep_everything_and_the_status_has_no_warning(world, tmp_
         assert old.versions() == [OLDEST_VERSION] * 4
         old.upgrade()
         assert old.seen_by_members() == before
-        assert "Tuesday" in await phone.ask(tab, texts.QUESTION)
+        assert texts.QUOTE in await phone.ask(tab, texts.QUESTION)  # The old page shows quotes as Markdown.
         await tab.reload()
         assert BETTER in await phone.ask(tab, FEE)
 
