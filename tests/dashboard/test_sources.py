@@ -89,7 +89,7 @@ async def lines(locator):
 
 async def searched(page, query):
     url, headers = f"{page.url.partition('#')[0]}api/v1/search", {"Authorization": f"Bearer {ANA}"}
-    return await (await page.request.post(url, data={"query": query, "excerpts": True}, headers=headers)).json()
+    return await (await page.request.post(url, data={"query": query, "excerpts": True, "limit": 1}, headers=headers)).json()
 
 
 async def quotes(tab, model):
@@ -103,7 +103,7 @@ async def quotes(tab, model):
     model.points = "XB"
     await joins(tab, "Retry")
     await shows(answer, "I could not find a sure answer", "Submit the question")
-    assert await lines(answer.locator(".tags > *, mark")) == ["Earlier", "Later"]
+    assert await lines(answer.locator(".tags > *, mark")) == ["Earlier"]
 
     # The page keeps a quote that the gateway's answer lacks.
     other = await searched(page, "Who is the treasurer?")
@@ -116,7 +116,7 @@ async def quotes(tab, model):
     await joins(tab, "Retry")
     assert await lines(answer.locator("blockquote p")) == [SPA, *TOWELS.splitlines()]
     assert await lines(answer.locator(".earlier figcaption > *")) == ["Spa › Hours", "2025"]
-    assert await lines(answer.locator(".later .tags > *")) == ["Later", "The model's choice"]
+    assert await lines(answer.locator(".chosen .tags > *")) == ["The model's choice"]
     assert await answer.locator("blockquote :not(p, span), .origin").count() == 0
     await answer.get_by_role("link", name="Spa › Hours").click()
     assert " ".join(await lines(page.get_by_label("Passage").locator("mark"))) == SPA

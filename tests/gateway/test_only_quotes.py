@@ -4,7 +4,7 @@ import os
 import random
 import re
 from collections import Counter
-from itertools import count
+from itertools import accumulate, count
 
 import pytest
 from markdown_it import MarkdownIt
@@ -73,7 +73,10 @@ class Writer:
                 return "\n".join(["| what | who |", "|---|---|", *(self._row() for _ in range(size))])
             case kind:
                 is_nested = [False, *(self.random.random() < 0.25 for _ in range(size - 1))]
-                outer = (f"{number}." if kind == "steps" else "-" for number in count(1))
+                outer = (
+                    f"{number}." if kind == "steps" else "-"
+                    for number in accumulate(self.random.choices([1, 1, 1, 2], k=size))
+                )
                 markers = ["    -" if nested else next(outer) for nested in is_nested]
                 return "\n".join([self.sentence(":"), "", *(f"{marker} {self.sentence()}" for marker in markers)])
 

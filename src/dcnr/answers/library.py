@@ -97,11 +97,6 @@ class Library:
         return self._embeddings is not None and self._embeddings.busy
 
     @property
-    def is_complete(self) -> bool:
-        """Whether a search reaches all documents as well as it ever will."""
-        return not (self.indexing or self.problem or (self.encoding and self.notice))
-
-    @property
     def hybrid(self) -> bool:
         """Whether search is by meaning too, for at least some passages."""
         return self._embeddings is not None and self._embeddings.ready and self._embeddings.done > 0

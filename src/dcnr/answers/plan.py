@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Protocol
 
@@ -10,7 +9,7 @@ from dcnr.answers.corrections.lookup import Correction, Corrections
 from dcnr.answers.library import Library
 from dcnr.answers.marks import leading_sentence
 from dcnr.answers.outcome import AnswerType, Outcome
-from dcnr.answers.pointer import Pointer, pointer_for
+from dcnr.answers.pointer import pointer_for
 from dcnr.answers.ports import TextModel
 from dcnr.answers.prompts import ChatPrompt, Conversation, allowed_model, answer_prompts, for_documents
 from dcnr.answers.quotes.choice import Choice, quoted_reply
@@ -114,7 +113,8 @@ class Planner:
         if token is None:
             return None
         if (index := pointer.choice(token)) is None:  # The prefix cache has the prompt, so this costs one more token.
-            return Choice(await _pointed(asker, model, pointer, biases) or 0, is_sure=False)
+            token = await asker.ask(model, pointer.completion(biases))
+            return Choice(pointer.choice(token) or 0, is_sure=False)
         marked = await leading_sentence(self.library, findings.question, candidates[index].found)
         return Choice(index, is_sure=True, marked=marked)
 
@@ -141,9 +141,3 @@ class Planner:
             if await asker.ask(model, pointer.completion(biases)) != pointer.tokens[expected]:
                 return False
         return True
-
-
-async def _pointed(asker: Asker, model: TextModel, pointer: Pointer, biases: Mapping[int | None, float]) -> int | None:
-    """Returns the index of the text that a model chooses; ``None`` if it chooses none, or cannot be asked."""
-    token = await asker.ask(model, pointer.completion(biases))
-    return None if token is None else pointer.choice(token)

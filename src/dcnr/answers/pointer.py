@@ -75,7 +75,7 @@ class Pointer:
         constraint = Constraint(logit_bias=tuple(lifted))
         return CompletionParams(prompt=self.prompt, max_tokens=1, sampling=_GREEDY, seed=None, constraint=constraint)
 
-    def choice(self, token: int) -> int | None:
+    def choice(self, token: int | None) -> int | None:
         return next((choice for choice, own in self.tokens.items() if own == token), None)
 
 

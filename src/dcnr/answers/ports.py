@@ -25,12 +25,8 @@ class ServingState:
     """The code with which a request would fail for that reason."""
     queued: bool = False
     """Whether the model waits for its turn on PNodes whose memory other work has."""
-    weights: str = ""
-    """Id of the replicas' weights with adapter and precision, with which fingerprints begin; '' = there is no replica."""
     constraints: bool = False
     """Whether a ready or loading replica supports a logit bias."""
-    busy: bool = False
-    """Whether a replica is computing a request of this process."""
     unaudited: str = ""
     """Why nothing can audit the untrusted replicas, and what would help; '' = something can, or there are none."""
 

@@ -35,9 +35,12 @@ async def _search(request: Request, fields: Fields) -> dict[str, Any]:
         messages = messages or [{"role": "user", "content": asked}]
         findings = await library.find(messages, current_date())
         sources = findings.sources
-        if findings.candidates:
-            reply = quoted_reply(findings.candidates, None, asked_language(messages))
-            sources, quoted = reply.sources, reply.to_json()
+        # A page must not show the words that the community has corrected, even for a moment.
+        correction = await people_of(request).corrections.find(messages, sources) if findings.candidates else None
+        if findings.candidates and (correction is None or (correction.is_doubtful and not correction.fallback)):
+            candidates, language = findings.candidates, asked_language(messages)
+            sources = quoted_reply(candidates, None, language).sources
+            quoted = quoted_reply(candidates[:limit] if fields.get("limit") else candidates, None, language).to_json()
     else:
         sources = await library.search(asked, limit)
     done, total = library.progress

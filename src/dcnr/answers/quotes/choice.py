@@ -53,11 +53,11 @@ def quoted_reply(candidates: Sequence[Candidate], choice: Choice | None, languag
     versions = _joined(chosen.versions, best.versions)
     if chosen is best and len(versions) == 1 and candidates[1:] and best.score - candidates[1].score < _CLEAR_LEAD:
         versions = _joined([*versions, *candidates[1].versions], versions)
+    while len(merged_sources(source for version in versions for source in version.quote.sources)) > EXAMPLE_PASSAGES:
+        versions.pop()
     quotes = [version.quote for version in versions]
-    while len(merged_sources(source for quote in quotes for source in quote.sources)) > EXAMPLE_PASSAGES:
-        quotes.pop()
     if choice and choice.is_sure:
-        quotes = _with_choice(quotes, chosen.found, choice.marked)
+        quotes = _with_choice(versions, chosen.found, choice.marked)
     shown = [source for quote in quotes for source in quote.sources]
     ids = {source.passage.id for source in shown}
     others = [candidate.found for candidate in candidates if candidate.found.passage.id not in ids]
@@ -76,14 +76,13 @@ def _joined(chosen: Sequence[Version], searched: Sequence[Version]) -> list[Vers
     A page already shows the search's quotes, so these stay as they are, and the others lose the sentences that they repeat."""
     joined: list[Version] = []
     for version in chosen:
-        left = set(version.quote.sentences)
+        left = version.quote
         for shown in searched:
-            if not left.isdisjoint(shown.quote.sentences):
-                left.difference_update(shown.quote.sentences)
-                if shown not in joined and not left:
-                    joined.append(shown)
-        if left:
-            joined.append(version._replace(quote=version.quote.only(left)))
+            left, had_sentences = left.without(shown.quote), bool(left.sources)
+            if had_sentences and not left.sources and shown not in joined:
+                joined.append(shown)
+        if left.sources:
+            joined.append(version._replace(quote=left))
     joined += [shown for shown in searched if shown not in joined]
     if any(_may_overrule(below, above) for above, below in combinations(joined, 2)):
         joined.sort(key=lambda version: version.standing or (), reverse=True)
@@ -98,13 +97,15 @@ def _may_overrule(version: Version, other: Version) -> bool:
     return version.standing > other.standing and may_contradict(version.quote.texts, other.quote.texts)
 
 
-def _with_choice(quotes: Sequence[Quote], found: Source, marked: Sentence | None) -> list[Quote]:
-    """Flags the quote with most of ``found``, and marks its sentence, unless a quote that may overrule it stands above."""
+def _with_choice(versions: Sequence[Version], found: Source, marked: Sentence | None) -> list[Quote]:
+    """Flags the quote with most of ``found``. It gets the mark only if it leads, and reads as something that applies."""
     sentences = {(found.passage.id, span) for span in found.spans}
-    chosen = max(quotes, key=lambda quote: len(sentences.intersection(quote.sentences)))
-    if chosen is not quotes[0] or len(chosen.sentences) == 1:
-        marked = None
-    return [replace(quote, is_chosen=True, marked=marked) if quote is chosen else quote for quote in quotes]
+    shares = [len(sentences.intersection(version.quote.sentences)) for version in versions]
+    quotes, index = [version.quote for version in versions], shares.index(max(shares))
+    chosen, standing = versions[index]
+    may_mark = index == 0 and len(chosen.sentences) > 1 and (standing is None or standing.applies)
+    quotes[index] = replace(chosen, is_chosen=shares[index] > 0, marked=marked if may_mark else None)
+    return quotes
 
 
 def merged_sources(sources: Iterable[Source]) -> list[Source]:

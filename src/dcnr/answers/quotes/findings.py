@@ -8,6 +8,7 @@ from itertools import islice
 from sqlite3 import Connection
 
 from dcnr.answers.quotes.choice import Candidate, Version, merged_sources
+from dcnr.answers.quotes.quote import Quote
 from dcnr.answers.quotes.section import Section
 from dcnr.answers.quotes.versions import Versions
 from dcnr.answers.search.index import Source
@@ -75,17 +76,22 @@ class Search:
         if self._is_general(hits, named):
             return Findings()
         if intent is Intent.WRITING:
-            return Findings(self._excerpts((hit for hit in hits if self._fit(hit) >= 1), intent))
+            return Findings(_excerpts(self._sections(hit for hit in hits if self._fit(hit) >= 1), intent))
         if intent is Intent.OVERVIEW and not asks_for_items(query.text):
             # The request's own words say little about a document that it names.
             own = [hit for hit in hits if hit.source.document in named]
             own.sort(key=lambda hit: not is_change(hit.source.excerpt.text))
-            return Findings(self._excerpts(own or hits, intent))
-        versions = None if named else Versions(query, hits, today, max(self.dates.values()))
-        best = list(islice(self._quotable(hits), CANDIDATES))
-        candidates = [Candidate(found, hit.score, self._versions(hit, versions)) for hit, found in best]
-        shown = [source for first in candidates[:1] for version in first.versions for source in version.quote.sources]
-        return Findings(self._excerpts((hit for hit, _ in best[1:]), intent, shown), candidates, query.leading)
+            return Findings(_excerpts(self._sections(own or hits), intent))
+        # For a question that names a date, nothing after that day is a later version.
+        until = max(self.dates[id] for id in named or self.dates)
+        versions = Versions(query, [hit for hit in hits if hit.source.date <= until], today, until)
+        best, candidates = list(islice(self._sections(hits), CANDIDATES)), []
+        for hit, section in best:
+            whole = section.whole(query.leading.keywords)
+            shown = [Version(whole, None)] if hit.source.document in named else self._versions(hit, whole, versions)
+            candidates.append(Candidate(section.found, hit.score, shown))
+        first = [source for top in candidates[:1] for version in top.versions for source in version.quote.sources]
+        return Findings(_excerpts(best[1:], intent, first), candidates, query.leading)
 
     def _ranked(self) -> tuple[list[Hit], set[str]]:
         """Returns the ranked quotes, and the ids of the documents that the question surely names by their date."""
@@ -118,32 +124,30 @@ class Search:
         name = self.names.get(hit.source.document, hit.source.name)
         return Section(self.db, replace(hit.source, name=name), self.kept)
 
-    def _quotable(self, hits: Iterable[Hit]) -> Iterator[tuple[Hit, Source]]:
-        """Yields each hit with its sentences that do not address the assistant, unless it has none."""
+    def _sections(self, hits: Iterable[Hit]) -> Iterator[tuple[Hit, Section]]:
+        """Yields each hit without its sentences that address the assistant, and its section, unless no sentence is left."""
         for hit in hits:
-            if (found := self._section(hit).found).spans:
-                yield hit, found
+            if (section := self._section(hit)).found.spans:
+                yield replace(hit, source=section.found), section
 
-    def _versions(self, hit: Hit, versions: Versions | None) -> list[Version]:
+    def _versions(self, hit: Hit, whole: Quote, versions: Versions) -> list[Version]:
         """Returns a whole quote and the sentence of its other version, the valid one first."""
-        whole = self._section(hit).whole(self.query.leading.keywords)
-        if versions is None:
-            return [Version(whole, None)]
         quotes = {hit: whole}
-        if (other := versions.other(hit)) and (section := self._section(other)).found.spans:
+        for other, section in islice(self._sections(versions.others(hit)), 1):
             quotes[other] = section.in_context()
         found = []
-        for version, quote in quotes.items():
+        for version in sorted(quotes, key=versions.standing, reverse=True):
             standing = versions.standing(version)
-            found.append(Version(replace(quote, is_secondhand=not standing.date), standing))
-        return sorted(found, key=lambda version: version.standing or (), reverse=True)
+            found.append(Version(replace(quotes[version], is_secondhand=not standing.date), standing))
+        return found
 
-    def _excerpts(self, hits: Iterable[Hit], intent: Intent, first: Sequence[Source] = ()) -> list[Source]:
-        """Returns the excerpts ``first``, and those of as many hits as the budget allows."""
-        chosen = merged_sources(first)[:EXAMPLE_PASSAGES]
-        for hit in islice(hits, _EXCERPTS_TRIED):
-            more = merged_sources([*chosen, *self._section(hit).in_context().sources])
-            length = sum(tokens(source.excerpt.text) for source in more)
-            if not chosen or (length <= _EXCERPT_TOKENS[intent] and len(more) <= EXAMPLE_PASSAGES):
-                chosen = more
-        return chosen
+
+def _excerpts(found: Iterable[tuple[Hit, Section]], intent: Intent, first: Sequence[Source] = ()) -> list[Source]:
+    """Returns the excerpts ``first``, and as many of the quotes as the budget allows."""
+    chosen = merged_sources(first)[:EXAMPLE_PASSAGES]
+    for _, section in islice(found, _EXCERPTS_TRIED):
+        more = merged_sources([*chosen, *section.in_context().sources])
+        length = sum(tokens(source.excerpt.text) for source in more)
+        if not chosen or (length <= _EXCERPT_TOKENS[intent] and len(more) <= EXAMPLE_PASSAGES):
+            chosen = more
+    return chosen

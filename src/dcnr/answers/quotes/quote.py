@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, replace
-from itertools import groupby
 
 from dcnr.answers.search.index import Source, shown_label
 from dcnr.documents.content.excerpts import GAP, Excerpt, Span, joined_text
@@ -12,8 +12,9 @@ from dcnr.documents.content.outline import begins_in_list
 from dcnr.documents.content.passages import HEADING_SEPARATOR
 from dcnr.documents.content.quotation import Quotation, escaped
 from dcnr.documents.content.quotes import label_names
-from dcnr.documents.language.sentences import ITEM
+from dcnr.documents.language.sentences import CELL_SEPARATOR, ITEM
 
+_STEP = re.compile(r" *(\d+)[.)] ")
 Sentence = tuple[str, Span]
 """A sentence, by the id of its passage and its span."""
 
@@ -64,6 +65,13 @@ class Quote:
         after = last is not self.parts[-1] or last.passage.text[last.spans[-1][1] :].strip()
         return self.follows_text or bool(before), self.precedes_text or bool(after)
 
+    def without(self, other: Quote) -> Quote:
+        """Returns the quote without the sentences that another one shows. Each passage of a table repeats its caption."""
+        is_same_section = self.label == other.label and self.parts[0].document == other.parts[0].document
+        captions = set(other.texts) if is_same_section and CELL_SEPARATOR in "".join(self.texts) else set()
+        own = {sentence for sentence, text in zip(self.sentences, self.texts, strict=True) if text not in captions}
+        return self.only(own.difference(other.sentences))
+
     def only(self, sentences: Container[Sentence]) -> Quote:
         """Returns the quote with those of its sentences that are among these."""
         parts = []
@@ -79,7 +87,7 @@ class Quote:
         before, after = self.cuts
         plain = [*([GAP] if before else []), *text.splitlines(), *([GAP] if after else [])]
         lines: list[str] = []
-        margin = 0
+        margin, numbers = 0, dict[int, int]()  # The last step's number in each column.
         for line in plain:
             if lines and line == GAP:
                 lines[-1] += f" {GAP}"
@@ -87,8 +95,12 @@ class Quote:
                 lines[0] += f" {line}"
             else:
                 indent = len(line) - len(line.lstrip())
-                if lines and lines[-1].endswith(f" {GAP}") and begins_in_list(lines[-1]) and line[indent].isdigit():
-                    lines[-1:] = [lines[-1].removesuffix(f" {GAP}"), "", GAP]  # Otherwise Markdown would count on.
+                numbers = {column: number for column, number in numbers.items() if column <= indent}
+                previous = numbers.pop(indent, None)
+                if (step := _STEP.match(line)) and previous in (None, int(step[1]) - 1):
+                    numbers[indent] = int(step[1])
+                elif step:  # Markdown would give it the next number.
+                    line = f"{line[: step.end(1)]}\\{line[step.end(1) :]}"
                 continues = bool(lines) and begins_in_list(line) and begins_in_list(lines[-1])
                 if lines and not continues:
                     lines.append("")  # Otherwise the line would continue the one above it.
@@ -106,13 +118,16 @@ class Quote:
 
 
 def quotes_in(quotation: Quotation, sources: Sequence[Source]) -> Iterator[Quote]:
-    """Yields the quotes that an example refers to, one for each section; none if a passage is missing from ``sources``."""
+    """Yields the quotes that an example refers to; none if a passage is missing from ``sources``. It does not say which passages are
+    adjacent, so only those of a list are joined."""
     by_id: dict[str, Source] = {source.passage.id: source for source in sources}
     if not quotation.spans.keys() <= by_id.keys():
         return
-    parts = [by_id[id].quoting(spans) for id, spans in quotation.spans.items()]
-    for _, section in groupby(
-        (part for part in parts if part.spans), lambda part: (part.document, part.passage.heading)
-    ):
-        own = tuple(section)
-        yield Quote(own, precedes_text=quotation.is_cut and own[-1] is parts[-1])
+    groups: list[list[Source]] = []
+    for part in (by_id[id].quoting(spans) for id, spans in quotation.spans.items()):
+        if part.spans and groups and part.excerpt.continues(groups[-1][-1].excerpt):
+            groups[-1].append(part)
+        elif part.spans:
+            groups.append([part])
+    for group in groups:
+        yield Quote(tuple(group), precedes_text=quotation.is_cut and group is groups[-1])

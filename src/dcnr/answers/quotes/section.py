@@ -16,7 +16,7 @@ from dcnr.documents.content.quotes import QUOTE_WORDS, word_count
 from dcnr.documents.grounding.decisions import continues, may_be_outcome
 from dcnr.documents.grounding.injection import omitted_spans
 from dcnr.documents.language.folding import fold_in_place
-from dcnr.documents.language.sentences import CELL_SEPARATOR, quote_depth, sentences
+from dcnr.documents.language.sentences import CELL_SEPARATOR, ITEM, quote_depth, sentences
 from dcnr.documents.language.terms import analyze
 
 WHOLE_WORDS = 300
@@ -50,6 +50,7 @@ class Section:
         self._sources = _all_with_omissions([*before, found, *after], kept)
         self._roots = outline([source.passage.text for source in self._sources])
         self._places = sorted(place for root in self._roots for place in root.all_sentences)
+        self._word_counts = {place: word_count(self._text(place)) for place in self._places}
         self._found = {Place(len(before), span) for span in found.spans}
         self.found = self._sources[len(before)].quoting(found.spans)
         """The quote without the sentences that address the assistant."""
@@ -70,7 +71,7 @@ class Section:
                 chosen.update(self._list(block, touched, WHOLE_WORDS))
         for rows in self._tables():
             if not touched.isdisjoint(rows):
-                chosen = chosen.difference(rows).union(self._rows(rows, keywords))
+                chosen.update(self._rows(rows, keywords))
         return self._quote(chosen)
 
     def _with_context(self) -> set[Place]:
@@ -132,13 +133,16 @@ class Section:
         fits = {row: keywords.fit(analyze(self._text(row))) for row in rows}
         best = max(fits.values())
         matching = [row for row in rows if fits[row] == best]
-        return matching if self._words(matching) <= WHOLE_WORDS else self._found.intersection(rows)
+        return matching if self._words(matching) <= WHOLE_WORDS else ()
 
     def _quote(self, chosen: set[Place]) -> Quote:
         before, after = self._goes_on
-        parts = []
+        parts, earlier = [], set[str]()
         for number, source in enumerate(self._sources):
-            spans = [place.span for place in sorted(chosen) if place.passage == number]
+            own = [place for place in sorted(chosen) if place.passage == number]
+            # Each passage of a table repeats its caption.
+            spans = [place.span for place in own if self._text(place) not in earlier or ITEM.match(self._text(place))]
+            earlier.update(self._text(place) for place in own if CELL_SEPARATOR in source.passage.text)
             parts.append(source.quoting(spans) if spans else replace(source, spans=()))
         return Quote(tuple(parts), follows_text=before, precedes_text=after)
 
@@ -146,7 +150,7 @@ class Section:
         return self._sources[place.passage].passage.text[slice(*place.span)]
 
     def _words(self, places: Iterable[Place]) -> int:
-        return sum(word_count(self._text(place)) for place in places)
+        return sum(map(self._word_counts.__getitem__, places))
 
 
 def _neighbors(db: Connection, source: Source, step: int) -> list[Source]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cache
 from typing import NamedTuple
@@ -71,17 +71,16 @@ class Versions:
         self._undated = str(int(min(newest, today)[:4]) - _UNDATED_YEARS) if newest else ""
         self._statements = cache(self._read)
 
-    def other(self, hit: Hit) -> Hit | None:
-        """Returns the other version of a quote that is most likely valid, unless the quote itself is later and applies."""
-        own, others = self.standing(hit), []
+    def others(self, hit: Hit) -> list[Hit]:
+        """Returns the sentences that may replace a quote, the likeliest first: later ones, and any that applies if the quote does not."""
+        own, found = self.standing(hit), list[Hit]()
         for other in self._hits:
-            if other.score < hit.score - _CHANGE_LEEWAY * _SCORE_MARGIN or other.source.document == hit.source.document:
-                continue
-            may_replace = is_newer(self._date(other), own.date) or not own.applies
-            if may_replace and (version := self._as_version(other, hit)):
-                others.append(version)
-        best = max(others, key=self.standing, default=None)
-        return best if best and (own.applies or self.standing(best).applies) else None
+            is_near = other.score >= hit.score - _CHANGE_LEEWAY * _SCORE_MARGIN
+            is_apart = other.source.document != hit.source.document
+            if is_near and is_apart and (is_newer(self._date(other), own.date) or not own.applies):
+                found += self._replacing(other, hit)
+        found.sort(key=self.standing, reverse=True)
+        return [other for other in found if own.applies or self.standing(other).applies]
 
     def standing(self, hit: Hit) -> Standing:
         source, key = hit.source, self._key_statement(hit)
@@ -101,8 +100,8 @@ class Versions:
         keywords = self._query.leading.keywords
         return [_Statement(span, text, keywords.fit(analyze(text)), _units(text)) for span, text in texts.items()]
 
-    def _as_version(self, other: Hit, hit: Hit) -> Hit | None:
-        """Returns ``other`` with only its sentence that may replace one of ``hit``, if it has one."""
+    def _replacing(self, other: Hit, hit: Hit) -> Iterator[Hit]:
+        """Yields each sentence of ``other`` that may replace one of ``hit``."""
         away, keywords = other.distance(hit.vector), self._query.leading.keywords
         margin = _SCORE_MARGIN if away is None else min(_SCORE_MARGIN, _SCORE_AND_DISTANCE_MOST - away)
         own = self._statements(hit)
@@ -117,8 +116,7 @@ class Versions:
             else:
                 replaces = is_same_matter and (has_change or is_repeated)
             if replaces and hit.score - other.score <= margin * (_CHANGE_LEEWAY if units and has_change else 1):
-                return replace(other, source=replace(other.source, spans=(statement.span,)))
-        return None
+                yield replace(other, source=replace(other.source, spans=(statement.span,)))
 
 
 def may_contradict(later: Sequence[str], earlier: Sequence[str]) -> bool:

@@ -77,10 +77,6 @@ class Keywords:
         """The weight of the terms that a passage contains, relative to the weight that it needs to fit."""
         return sum(weight * min(count, 1) for weight, count in self._matches(passage)) / self._needed
 
-    def matched(self, passage: Analyzed) -> set[str]:
-        """The terms that a passage contains, and those of its corrected words and compounds."""
-        return self.postings.keys() & passage.terms.keys()
-
     def _matches(self, passage: Analyzed) -> Iterable[tuple[float, float]]:
         """Yields the weight of each term, and its frequency in the passage."""
         varied = {

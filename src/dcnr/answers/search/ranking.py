@@ -6,7 +6,7 @@ import re
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import islice, zip_longest
+from itertools import zip_longest
 from sqlite3 import Connection
 
 from dcnr.answers.search.dated import named_documents
@@ -99,14 +99,14 @@ def named_by_date(db: Connection, query: Query, dates: Mapping[str, str]) -> dic
 
 
 def _ordered(scores: Mapping[Hit, float]) -> list[Hit]:
-    """Sorts by score. Of quotes with the same text, the newest takes the place of the best."""
-    by_text: dict[str, Hit] = {}
+    """Sorts by score. Of quotes with the same heading and text, the newest takes the place of the best."""
+    distinct: dict[tuple[str, str], Hit] = {}
     for hit in sorted(scores, key=lambda hit: -scores[hit]):
-        text = hit.source.excerpt.text
-        best = by_text.setdefault(text, replace(hit, score=scores[hit]))
-        if best.source.date and hit.source.date > best.source.date and scores[hit] > best.score - _RECENCY_WEIGHT:
-            by_text[text] = replace(hit, score=best.score)
-    return list(by_text.values())
+        key = hit.source.passage.heading, hit.source.excerpt.text
+        best = distinct.setdefault(key, replace(hit, score=scores[hit]))
+        if hit.source.date > best.source.date:
+            distinct[key] = replace(hit, score=best.score)
+    return list(distinct.values())
 
 
 def _passages(
@@ -115,7 +115,14 @@ def _passages(
     """Returns the passages whose quotes are scored."""
 
     def first(count: int, sources: Iterable[Source]) -> Iterable[Source]:
-        return islice(_distinct(source for source in sources if source.document in dates), count)
+        """Returns the first approved passages. Of those with the same heading and text, the newest takes the place."""
+        newest: dict[tuple[str, str], Source] = {}
+        for source in (replace(source, date=dates[source.document]) for source in sources if source.document in dates):
+            key = source.passage.heading, source.passage.text
+            if key not in newest and len(newest) == count:
+                break
+            newest[key] = max(newest.get(key, source), source, key=lambda source: source.date)
+        return newest.values()
 
     postings = query.question.keywords.postings
     found = list(first(_KEYWORD_PASSAGES, matching(db, postings)))
@@ -125,16 +132,7 @@ def _passages(
     if meaning:
         ids = meaning.matrix.nearest(meaning.vector(query.asked_texts))
         found += first(_NEAREST_PASSAGES, (source for id in ids for _, source in select(db, "id", id)))
-    return [replace(source, date=dates[source.document]) for source in dict.fromkeys(found)]
-
-
-def _distinct(sources: Iterable[Source]) -> Iterator[Source]:
-    """Yields the first of the passages that have the same text."""
-    seen = set()
-    for source in sources:
-        if source.passage.text not in seen:
-            seen.add(source.passage.text)
-            yield source
+    return list(dict.fromkeys(found))
 
 
 def _quotes(sources: Sequence[Source], question: Question, meaning: Meaning | None) -> Iterator[Hit]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from functools import cache
+from functools import cache, lru_cache
 
 from dcnr.documents.grounding.decisions import continues
 from dcnr.documents.language.folding import fold_in_place
@@ -29,6 +29,7 @@ def addressing_sentences(text: str) -> list[str]:
     return [text[start:end] for start, end in sentences(text) if _addresses_assistant(text[start:end])]
 
 
+@lru_cache(maxsize=1024)
 def omitted_spans(heading: str, text: str) -> tuple[tuple[int, int], ...]:
     """Returns the spans of a passage's sentences that address the assistant, and of those that seem to say what they ask for.
 

@@ -31,7 +31,7 @@ const turnOf = ({ role, content, explanation }) => ({
 function search(messages, signal) {
   const searching = following(signal);
   setTimeout(() => searching.abort(), SILENCE_MS);
-  return ask("api/v1/search", { body: { messages, excerpts: true }, signal: searching.signal })
+  return ask("api/v1/search", { body: { messages, excerpts: true, limit: 1 }, signal: searching.signal })
     .then((reply) => reply.json())
     .catch(() => ({}));
 }

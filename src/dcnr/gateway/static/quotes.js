@@ -11,8 +11,6 @@ const CELL_SEPARATOR = " | ";
 
 const sentencesOf = ({ passages }) => passages.flatMap(({ id, spans }) => spans.map((span) => `${id} ${span}`));
 const overlap = (quote, other) => sentencesOf(quote).some((sentence) => sentencesOf(other).includes(sentence));
-// "2026-03" is not newer than "2026".
-const isNewer = ({ date }, other) => other.date && date > other.date && !date.startsWith(other.date);
 
 // Returns `answer` with these `quotes`. Its `content` has the form in which the gateway recognizes them in later turns.
 export function withQuotes(answer, quotes) {
@@ -58,14 +56,8 @@ function Line({ line }) {
     </p>`;
 }
 
-// Says how the date of the quote with the index `at` relates to those of the other `quotes`.
-function relationOf(quotes, at) {
-  if (quotes.some((other) => isNewer(other, quotes[at]))) return "earlier";
-  return quotes.slice(0, at).some((above) => isNewer(quotes[at], above)) ? "later" : "";
-}
-
 // The tags of a quote stand on its border, so that they move nothing when they appear.
-function Quote({ quote: { text, label, date, passages, chosen }, relation, onOpen }) {
+function Quote({ quote: { text, label, date, passages, chosen, relation }, onOpen }) {
   if (!text) return html`<p class="muted note">${t("sources.removed")}</p>`;
   return html`
     <figure class="quote ${chosen ? "chosen" : ""} ${relation}">
@@ -90,13 +82,13 @@ export function Quotes({ me, message: { type, leadIn, quotes, writing }, onRemov
   const removed = sources ? ids.filter((_, at) => !sources[at]) : [];
   useEffect(() => void (removed.length && onRemoved(removed)), [String(removed)]);
   const isConfirmed = sources ? !removed.length : writing || error || me.remembered;
-  function entry(quote, at) {
+  function entry(quote) {
     function open(event) {
       if (!sources) return;
       event.preventDefault();
       setOpened(quote.passages.map(({ id, spans }) => ({ ...sources[ids.indexOf(id)], marks: spans })));
     }
-    return html`<${Quote} quote=${quote} relation=${relationOf(quotes, at)} onOpen=${open} />`;
+    return html`<${Quote} quote=${quote} onOpen=${open} />`;
   }
   return html`
     <div class="lead-in ${type === "declined" ? "unsure" : ""}"><p dir="auto">${leadIn}</p></div>
