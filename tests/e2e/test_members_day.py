@@ -25,7 +25,7 @@ CONTEXT = 1024
 """Context length of the old model, for which each byte of a question is a token."""
 PHONE, DESKTOP = {"width": 360, "height": 740}, {"width": 1400, "height": 900}
 JARGON = re.compile(r"held.out|mirror|frozen|interval", re.IGNORECASE)
-PASSAGE = "The club meets on Tuesdays at 7 in the <b>old mill</b>."
+PASSAGE = "The club meets on Tuesdays at 7 in the <b>old mill</b>, and never on Fridays."
 RULES = f"# Club rules\n\n## Meetings\n\n{PASSAGE.replace('<', '&lt;')}\n\n## Fees\n\nThe fee is 60 euros a year.\n"
 QUESTION, CORRECTION = "When does the club meet?", "On Tuesdays at 7 [1]."
 ALL_TEXT = """() => [document.body.textContent, ...[...document.querySelectorAll("body *")].flatMap(
@@ -58,16 +58,16 @@ async def look(page, view, *texts):
             await page.screenshot(path=Path(folder) / f"{view}-{size['width']}-{scheme}.png")
 
 
-async def say(page, text):
+async def say(page, text, expected="We meet on Tuesdays"):
     answers = await page.locator(".assistant .actions").count()
     await page.get_by_label("Your message").fill(text)
     await page.keyboard.press("Enter")
     await page.locator(".assistant .actions").nth(answers).wait_for()
-    assert "We meet on Tuesdays" in await page.locator(".assistant").last.inner_text()
+    assert expected in await page.locator(".assistant").last.inner_text()
 
 
 async def submit(page):
-    box = await page.get_by_role("button", name="Submit").bounding_box()
+    box = await page.get_by_role("button", name="Submit", exact=True).bounding_box()
     assert 0 < box["y"] < PHONE["height"] - box["height"]
     await press(page, "Submit")
     await page.locator("dialog").wait_for(state="detached")
@@ -90,10 +90,9 @@ async def upload_and_review(page, ana, ben):
 async def ask_and_correct(page, ana):
     await visit(page, ana, "chat")
     await look(page, "welcome", "Use the documents")
-    await say(page, QUESTION)
-    await look(page, "answer", "Club rules · Meetings", "never on Fridays.")
-    assert await page.locator(".citation").all_inner_texts() == ["[1]"]
-    await press(page, "[1]")
+    await say(page, QUESTION, PASSAGE)
+    await look(page, "answer", "Club rules", "Meetings")
+    await page.locator(".quote").get_by_role("link", name="Meetings").click()
     await page.get_by_label("Passage").get_by_text(PASSAGE).wait_for()
     await look(page, "passage")
     await press(page, "Close")
@@ -103,7 +102,7 @@ async def ask_and_correct(page, ana):
     await press(page, "Write a better one")
     await page.get_by_label("Better answer").fill(CORRECTION)
     await page.get_by_text("Passages and preview").click()
-    await page.locator("dialog .sources").get_by_text(PASSAGE).wait_for()
+    await page.get_by_role("dialog").get_by_role("list", name="Sources").get_by_text(PASSAGE).wait_for()
     await look(page, "correction")
     await submit(page)
     await shows(page, "Your answer. Submitted for review.")
@@ -143,13 +142,14 @@ async def talk_beyond_the_context(page, ben):
     turns = [f"{number}. " + "What is the fee? " * 12 for number in range(15)]
     assert len("".join(turns)) >= 3 * CONTEXT
     for turn in turns:
-        await say(page, turn)
-    await shows(page, "The model no longer sees the first", "Club rules · Fees")
+        await say(page, turn, "The fee is 60 euros a year.")
+    await say(page, "Write a poem about drums.")
+    await shows(page, "The model no longer sees the first")
     await page.locator(".forgotten").scroll_into_view_if_needed()
     await look(page, "long", "The model's memory begins here")
     remembered = await page.locator(".forgotten ~ .user p").all_inner_texts()
     assert 0 < len("".join(remembered)) < CONTEXT
-    assert await page.locator(".message.user").count() == 1 + len(turns)
+    assert await page.locator(".message.user").count() == 2 + len(turns)
     await press(page, "Chats")
     await look(page, "chats", "Conversations are kept in this browser.")
 
