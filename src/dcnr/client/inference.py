@@ -97,11 +97,6 @@ class Answers:
         return self._replicas
 
     @property
-    def busy(self) -> bool:
-        """Whether a replica has an open request of this client."""
-        return self._chooser.router.busy
-
-    @property
     def idle(self) -> bool:
         """Whether this client can be dropped: it has no subscription and no rejected replica to remember."""
         return not (self._replicas.in_use or self._replicas.has_rejected)

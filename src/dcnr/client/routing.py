@@ -97,10 +97,6 @@ class Router:
     def __init__(self) -> None:
         self._sent: dict[tuple[PeerId, str], list[Routed]] = {}
 
-    @property
-    def busy(self) -> bool:
-        return any(one.ended_at == math.inf for sent in self._sent.values() for one in sent)
-
     def open_requests(self, replica: m.Replica) -> int:
         return sum(one.ended_at == math.inf for one in self._to(replica))
 

@@ -37,7 +37,6 @@ from dcnr.model.graph import Definition
 from dcnr.model.network import Network
 from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import FINGERPRINT_DIGITS
 from dcnr.session.record import Record
 from dcnr.session.release import CURRENT, ReleaseInfo
 from dcnr.training.dataset import tokenizer_key
@@ -129,9 +128,7 @@ class TextModel(ChatModel):
             reason=replicas.why_unserved(self.privacy),
             reason_code=replicas.unserved_code(self.privacy),
             queued=replicas.queued and not known,
-            weights=known[0].serving[:FINGERPRINT_DIGITS] if known else "",
             constraints=any(CONSTRAINTS in replica.features for replica in known),
-            busy=self.generator.answers.busy,
             unaudited=replicas.unaudited,
         )
 
