@@ -11,7 +11,6 @@ from dcnr.config import LIMITS
 from dcnr.ids import sha256_of
 from dcnr.machine import StoreCreate
 from dcnr.model.graph import json_bytes
-from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.orchestrator.people import stored_log
 from dcnr.people.directory import Directory, key_sha256
 from dcnr.people.erasure import lagging_copies
@@ -244,16 +243,12 @@ def test_copies_that_lag_are_named():
     assert lagging_copies([status]) == {"copies": ["b" * 12, "mirror"]}
 
 
-def test_only_a_producer_erases_an_organizer_and_not_beside_an_older_orchestrator():
+def test_only_a_producer_erases_an_organizer():
     objects = {}
     orchestrator = community(objects)
     ana, cemil = erase(plan_of(orchestrator, "Ana")), erase(plan_of(orchestrator))
     assert orchestrator.ask(by("Ana", ana)).reason_code == "is_an_organizer"
     assert orchestrator.ask(by(CEM, cemil)).reason_code == "not_an_organizer"
-    lease = {"incarnation": [1, "older"], "counter": 1, "addresses": ["older:1"], "sessions": []}
-    objects[lease_key("e" * 32)] = json_bytes(lease)
-    assert "older:1" in orchestrator.ask(cemil).reason
-    del objects[lease_key("e" * 32)]
     assert (orchestrator.ask(ana)["stage"], has(objects, "Ana")) == ("erased", False)
 
 

@@ -1,7 +1,6 @@
 """Join links, and what unconfirmed people can and cannot do, at orchestrators that share a store."""
 
 import itertools
-import json
 import math
 from contextlib import contextmanager
 from dataclasses import MISSING, fields, replace
@@ -11,7 +10,6 @@ from unittest.mock import patch
 import pytest
 
 from dcnr.config import LIMITS
-from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.orchestrator.people.requests import People
 from dcnr.people import joining
 from dcnr.people.directory import KEY_PREFIX, key_sha256
@@ -242,9 +240,3 @@ def test_a_link_is_revoked_with_its_people_and_their_unapproved_submissions_wher
         assert text_key(spam, unconfirmed=True) in layout.withdrawn_texts(objects)
         if completed:
             break
-
-
-def test_no_link_is_made_beside_a_running_orchestrator_of_the_last_release():
-    lease = {"incarnation": [1, "n"], "counter": 1, "addresses": ["attic:1"], "sessions": [], "moderates": True}
-    orchestrator = Orchestrator({lease_key("f" * 32): json.dumps(lease).encode()})
-    assert "older orchestrator at attic:1" in orchestrator.ask(link("a", uses=1)).reason

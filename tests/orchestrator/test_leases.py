@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import pytest
@@ -214,19 +213,3 @@ def test_every_round_tells_which_sessions_the_others_own() -> None:
     observer.reads = False
     observer.round()
     assert observer.told[-1] == frozenset()
-
-
-def test_leases_on_a_bucket_stay_fast_while_an_older_orchestrator_lives() -> None:
-    """An older orchestrator grants every lease ``lease_s``, whatever duration that states."""
-    observer = Observer()
-    observer.leases.may_idle = True
-    rounds = round(2 * LIMITS.idle_after_s / PAUSE_S)
-    for counter in range(rounds):
-        observer.hints[OTHER] = hint(counter)
-        observer.round()
-    assert len(observer.written) > rounds / 2
-    observer.round(2 * ROUNDS)
-    before = len(observer.written)
-    observer.round(rounds)
-    assert len(observer.written) == before
-    assert json.loads(observer.written[-1])["duration_s"] == LIMITS.idle_lease_s

@@ -10,8 +10,6 @@ from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.errors import Refused
 from dcnr.ids import sha256_of
 from dcnr.membership.callers import MEMBER, Caller
-from dcnr.model.graph import json_bytes
-from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import TEXTS, tombstone_key
 from dcnr.protocol import messages as m
@@ -274,20 +272,6 @@ def test_a_bad_answer_waits_for_a_correction_that_stands():
     assert waiting() == [id]
     orchestrator.review("Ben", id, approve=False)
     assert waiting() == []
-
-
-def test_new_kinds_of_entries_wait_until_older_orchestrators_have_stopped():
-    lease = {"incarnation": [1, "n"], "counter": 1, "addresses": ["attic:1"], "sessions": [], "enforces_votes": True}
-    objects = {lease_key("f" * 32): json_bytes(lease)}
-    orchestrator = Orchestrator(objects).add("Ana", "Ben")
-    (id,) = orchestrator.ask(submit("Ana", "question"))["submissions"]
-    orchestrator.ask(m.ReviewSubmission(key="Ben", submission=id, reason="unclear"))
-    requests = m.UndoReview(key="Ben", submission=id), moderate(id, "remove")
-    for request in requests:
-        assert "older orchestrator at attic:1" in orchestrator.ask(request).reason
-    assert own(orchestrator, "Ana") == [("rejected", "unclear")]
-    orchestrator.run_for(2 * LIMITS.lease_s)
-    assert all(isinstance(orchestrator.ask(request), dict) for request in requests)
 
 
 @pytest.mark.parametrize(

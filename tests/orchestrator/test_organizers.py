@@ -1,6 +1,5 @@
 """What organizers can do with their personal keys, what stays with producers, and what members see of it."""
 
-import json
 from dataclasses import fields, replace
 
 import pytest
@@ -8,7 +7,6 @@ import pytest
 from dcnr.errors import Refused
 from dcnr.machine import StoreCreate
 from dcnr.membership.callers import GOVERNOR, MEMBER, STANDBY, Caller
-from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.directory import key_sha256
 from dcnr.protocol import messages as m
 from dcnr.store.standby.barrier import feed_for
@@ -164,12 +162,7 @@ def test_a_page_that_shows_a_removed_person_does_not_change_the_next_one_with_th
     assert orchestrator.ask(m.GetProfile(key=join("Other").key))["unconfirmed"]
 
 
-def test_an_older_orchestrator_on_the_store_would_let_a_renewed_key_vote():
-    objects = with_releases("base", "new")
-    orchestrator = organized(objects)
+def test_an_organizer_can_be_dismissed_during_a_vote():
+    orchestrator = organized(with_releases("base", "new"))
     orchestrator.ask(m.OpenVote(candidate="new", quota=20))
-    lease = {"incarnation": [1, "n"], "counter": 1, "addresses": ["old:1"], "moderates": True, "join_links": True}
-    objects[lease_key("f" * 32)] = json.dumps(lease | {"sessions": []}).encode()
-    for request in (m.SetOrganizer(name="Ben", organizer=True), by("Ana", renew("Ben", "x"))):
-        assert "older orchestrator at old:1" in orchestrator.ask(request).reason
     assert orchestrator.ask(m.SetOrganizer(name="Ana", organizer=False)).people[0].organizer is False

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.client.requests import Requests
 from dcnr.config import LIMITS
 from dcnr.errors import Refused
 from dcnr.ids import Incarnation
@@ -18,12 +17,10 @@ from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.community.ledger import entry_key as ledger_key
 from dcnr.orchestrator.community.ledger import seal as seal_entry
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
-from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.directory import key_sha256
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import TEXTS, tombstone_key
 from dcnr.protocol import messages as m
-from dcnr.roles.client import TOOLKIT
 from dcnr.session.release import CURRENT, Release, description_key, entry_key
 from dcnr.system.charter_files import seal
 from dcnr.training.dataset import TokenizerRef
@@ -404,29 +401,6 @@ def test_a_rollback_of_current_or_of_a_winner_crosses_models_and_no_other_displa
         reply = orchestrator.ask(request)
         assert orchestrator.ask(request) == reply, "a repeated request changes nothing"
         assert (current_of(CURRENT), len(reply.releases)) == (expected, 1)
-
-
-def test_a_charter_that_demands_a_vote_waits_until_older_orchestrators_have_stopped():
-    lease = {"incarnation": [1, "n"], "counter": 1, "addresses": ["attic:50050"], "sessions": []}
-    orchestrator = Orchestrator({lease_key("f" * 32): json_bytes(lease)})
-    assert "older orchestrator at attic:50050" in orchestrator.ask(following(vote=True)).reason
-    orchestrator.run_for(2 * LIMITS.lease_s)
-    assert orchestrator.ask(following(vote=True)) == m.CharterPublished(version=2)
-
-
-async def test_an_older_orchestrator_is_never_asked_to_adopt_a_demand_for_a_vote():
-    class Older:
-        async def call(self, message):
-            return (
-                m.CharterPublished(version=2)
-                if type(message) is m.PublishCharter
-                else m.Refusal(kind="Refused", reason="unknown")
-            )
-
-    client = Requests("older:1", replace(TOOLKIT, open_calls=lambda address: Older(), open_data=lambda address: None))
-    assert await client.publish_charter(following(approvals=2).charters) == 2
-    with pytest.raises(Refused):
-        await client.publish_charter(following(vote=True).charters)
 
 
 def test_persons_only_see_the_provenance_of_promoted_releases():

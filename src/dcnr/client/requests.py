@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import io
 import json
 import shutil
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import replace
 from typing import IO, Any, Self
 
@@ -17,7 +16,7 @@ from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.orchestrators import OrchestratorPool
 from dcnr.client.ports import DataCalls, Tokenizer, Toolkit
 from dcnr.config import LIMITS, Limits
-from dcnr.errors import DCNRError, InvalidData, NotFound, ProtocolError, Refused, UnknownName, UsageError
+from dcnr.errors import DCNRError, InvalidData, NotFound, Refused, UnknownName, UsageError
 from dcnr.ids import DatasetId, NetworkId, PeerId, SessionId, Sha256
 from dcnr.inference.detokenizer import Detokenizer, begins_text
 from dcnr.inference.sampling_defaults import own_sampling
@@ -33,7 +32,6 @@ from dcnr.session.record import Record, ambiguous
 from dcnr.session.release import FORMAT, Release, ReleaseInfo, release_in, weights_key
 from dcnr.training.dataset import tokenizer_key
 from dcnr.training.recipe import check_sampling_seed
-from dcnr.trust.charter import read_charter
 from dcnr.trust.evidence import exhibit_key, file_head, open_sealed, to_file
 from dcnr.trust.ledger import check_command
 
@@ -141,7 +139,7 @@ class Requests:
 
     async def publish_charter(self, charters: Sequence[bytes]) -> int:
         """Let the community adopt a new charter, the last one of ``charters``. Returns the version that applies."""
-        return (await self.expect(_publication(tuple(charters)), m.CharterPublished)).version
+        return (await self.expect(m.PublishCharter(charters=tuple(charters)), m.CharterPublished)).version
 
     async def certify(self, certificate: Signed) -> None:
         """Let the community trust PNodes, or revoke that: an operator's signed :class:`~dcnr.trust.operators.OperatorCertificate`."""
@@ -516,15 +514,6 @@ def info_of(entry: m.ReleaseEntry) -> ReleaseInfo:
         model_name=entry.model_name,
         unchecked=entry.unchecked,
     )
-
-
-def _publication(charters: tuple[bytes, ...]) -> m.Message:
-    """The request to publish charters that an orchestrator refuses if it is too old for their rules."""
-    with suppress(ValueError, TypeError, LookupError, ProtocolError):  # The orchestrator says what is wrong.
-        versions = [read_charter(base64.b64decode(json.loads(envelope)["payload"])) for envelope in charters]
-        if versions[-1].vote:
-            return m.PublishVoteCharter(charters=charters)
-    return m.PublishCharter(charters=charters)
 
 
 def check_prompt(prompt: str) -> None:

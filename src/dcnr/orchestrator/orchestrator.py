@@ -555,7 +555,7 @@ class OrchestratorMachine:
             case m.BlockPeer() if (machines := self._clients.people.machines) is not None:
                 return await machines.block(message)
             case m.PublishCharter() | m.PublishVoteCharter() | m.PublishAuditCharter():
-                return await admissions.publish(message, self._leases.without_votes)
+                return await admissions.publish(message)
             case m.Certify():
                 return await operators.certify(message)
             case m.ListCertificates():

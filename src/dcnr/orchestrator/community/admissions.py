@@ -24,7 +24,6 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from dcnr.errors import DCNRError, NotAdmitted, ProtocolError, Refused, StoreUnavailable, UnknownName, UsageError
-from dcnr.flow import Flow
 from dcnr.ids import PeerId, sha256_of
 from dcnr.machine import Close, StoreFailed, StoreList
 from dcnr.membership.community import Community, admit
@@ -215,18 +214,10 @@ class Admissions:
         await self._charters.read()
 
     async def publish(
-        self,
-        message: m.PublishCharter | m.PublishVoteCharter | m.PublishAuditCharter,
-        without_votes: Callable[[], Flow[list[str]]] | None = None,
+        self, message: m.PublishCharter | m.PublishVoteCharter | m.PublishAuditCharter
     ) -> m.CharterPublished:
-        """Stores new charters. Every orchestrator, this one included, applies them when it reads them from the store. ``without_votes``
-        finds the orchestrators that would ignore a demand for a vote."""
+        """Stores new charters. Every orchestrator, this one included, applies them when it reads them from the store."""
         charters = self._community.charters
-        old, new = charters.current, charters.after(message.charters)
-        if new.vote and not old.vote and without_votes is not None and (older := await without_votes()):
-            raise Refused(
-                f"the charter demands a vote, which the older orchestrator at {older[0]} would not enforce: upgrade or stop it first"
-            )
         await self._store(lambda: charters.following(message.charters))
         return m.CharterPublished(version=charters.current.version)
 

@@ -29,14 +29,6 @@ _IDLE_RENEWALS = 3
 """Number of renewals per ``idle_lease_s``, each with a listing of the leases."""
 _RELEASED = "released"
 """Field of a lease by which an orchestrator that waits to migrate the store says that its earlier process has ended."""
-_ENFORCES_VOTES = "enforces_votes"
-"""Field of a lease by which an orchestrator says that it knows the charter's demand for a vote."""
-_JOIN_LINKS = "join_links"
-"""Field of a lease by which an orchestrator says that it knows unconfirmed people and their submissions."""
-_ORGANIZERS = "organizers"
-"""Field of a lease by which an orchestrator says that it knows organizers, and the log entries of their page."""
-_MODERATES = "moderates"
-"""Field of a lease by which an orchestrator says that it applies the log entries of documents and moderation."""
 
 
 def lease_key(peer: PeerId) -> str:
@@ -52,7 +44,6 @@ class _StoredLease(NamedTuple):
     blind: bool = False
     """Whether no PNode is connected to the orchestrator."""
     duration_s: float = 0.0
-    """0 = the orchestrator is older: it states none, and grants nobody more than ``lease_s``."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -136,34 +127,6 @@ class Leases:
         lease = self._observed.setdefault(peer, _ObservedLease())
         return lease.unchanged_s >= self._lease_s(peer) + patience_s
 
-    async def without_votes(self) -> list[str]:
-        """Addresses of the living orchestrators that are too old to enforce a charter's demand for a vote."""
-        return await self._without(_ENFORCES_VOTES)
-
-    async def without_moderation(self) -> list[str]:
-        """Addresses of the living orchestrators that would skip the log entries of documents and moderation."""
-        return await self._without(_MODERATES)
-
-    async def without_join_links(self) -> list[str]:
-        """Addresses of the living orchestrators that would freeze datasets and withdraw submissions without those of unconfirmed people."""
-        return await self._without(_JOIN_LINKS)
-
-    async def without_organizers(self) -> list[str]:
-        """Addresses of the living orchestrators that would skip the log entries of organizers and their page."""
-        return await self._without(_ORGANIZERS)
-
-    async def _without(self, field: str) -> list[str]:
-        older = []
-        for key in await self._effects.listed(PREFIX):
-            peer = PeerId(key.split("/")[1])
-            if key == lease_key(peer) and peer != self._me:
-                data = await self._effects.read(key)
-                stored = _parse(data)
-                is_alive = peer in self._living() or stored.stamp != self._observed.get(peer, _ObservedLease()).stamp
-                if stored.stamp and is_alive and not json.loads(data or b"").get(field):
-                    older.append(", ".join(stored.addresses) or peer)
-        return older
-
     def blind(self, peer: PeerId) -> bool:
         """Whether another living orchestrator has had no PNode for a whole lease duration."""
         return peer != self._me and self._observed.get(peer, _ObservedLease()).blind_s >= self._lease_s(peer)
@@ -203,8 +166,7 @@ class Leases:
     def _is_idle(self) -> bool:
         if not self.may_idle or self._effects.awake < self._fast_until or self.store_health.in_doubt:
             return False
-        beside_older = any(not lease.duration_s for lease in self._living().values())
-        return not beside_older and not self.has_sessions()
+        return not self.has_sessions()
 
     # --- the round ------------------------------------------------------------------------------------------
 
@@ -241,10 +203,6 @@ class Leases:
             "addresses": list(self.own_addresses),
             "sessions": list(self.owned()),
             "blind": not any(node.usable for node in self._effects.nodes.values()),
-            _ENFORCES_VOTES: True,
-            _MODERATES: True,
-            _JOIN_LINKS: True,
-            _ORGANIZERS: True,
         }
         self.store_health.tried(WRITES)
         self._effects.out.append(StoreHint(key=lease_key(self._me), data=json_bytes(value), reported=True))

@@ -9,7 +9,6 @@ from typing import Any
 
 from dcnr.errors import Refused, UnknownName, UsageError
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.people.older import FindOlder, refuse_beside_older
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import joining, moderation, organizers, standing
@@ -31,8 +30,6 @@ class PeopleChanges:
     directory: StoredLog[Directory]
     submissions: StoredSubmissions
     votes: StoredLog[Votes]
-    older: FindOlder
-    """Returns the addresses of the store's orchestrators that know no organizers."""
 
     async def act(self, actor: Actor, decide: Callable[[Directory], Decision]) -> dict[str, Any]:
         """Appends a decision to the directory's log in the actor's name, if the actor may make it. Returns its outcome."""
@@ -87,10 +84,7 @@ class PeopleChanges:
     async def _barred_vote(self, actor: Actor) -> int:
         """Returns the vote in which a key that this actor renews cannot vote, because the actor sees the key; 0 = none."""
         running = (await self.votes.fresh()).running if actor.organizer else None
-        if running is None:
-            return 0
-        await refuse_beside_older(self.older, "an organizer cannot renew a key during a vote")
-        return running.number
+        return 0 if running is None else running.number
 
     async def _remove(self, message: m.ChangePerson, actor: Actor) -> tuple[Person, dict[str, Any]]:
         directory = await self.directory.fresh()
@@ -115,8 +109,6 @@ class PeopleChanges:
             await self.submissions.log.commit(partial(standing.dequeue, id=submission.id, who=who))
 
     async def set_organizer(self, message: m.SetOrganizer, actor: Actor) -> Person:
-        if message.organizer:
-            await refuse_beside_older(self.older, "nobody can become an organizer")
         await self.act(
             actor, lambda directory: organizers.appoint(directory, message.name, organizer=message.organizer)
         )

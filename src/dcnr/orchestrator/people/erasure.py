@@ -15,7 +15,6 @@ from dcnr.flow import Flow
 from dcnr.orchestrator.people.changes import PeopleChanges
 from dcnr.orchestrator.people.erasure_plans import ErasurePlans
 from dcnr.orchestrator.people.labels import read_label
-from dcnr.orchestrator.people.older import refuse_beside_older
 from dcnr.orchestrator.people.own_data import own_data
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.people import erasure, labels
@@ -89,7 +88,6 @@ class Erasure:
         directory, id = await self._directory.fresh(), message.person
         person = erasure.find(directory, id, "")
         check_change(directory, actor, directory.people.get(id))
-        await refuse_beside_older(self.changes.older, "nobody can be erased")
         plan = await self.plans.of(person)
         if overtaken := plan.overtaken(message.seen):
             return asdict(plan) | outcome_of(overtaken)

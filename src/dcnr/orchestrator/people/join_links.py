@@ -11,7 +11,6 @@ from dcnr.errors import UsageError
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.changes import PeopleChanges
 from dcnr.orchestrator.people.gateways import link_url
-from dcnr.orchestrator.people.older import FindOlder, refuse_beside_older
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import joining, standing
@@ -29,11 +28,8 @@ class JoinLinks:
     directory: StoredLog[Directory]
     submissions: StoredSubmissions
     changes: PeopleChanges
-    older: FindOlder
-    """Returns the addresses of the store's orchestrators that know no join links."""
 
     async def create(self, message: m.CreateJoinLink, actor: Actor) -> m.JoinLinkList:
-        await refuse_beside_older(self.older, "no link can be made")
         digest, unix_s = message.secret_sha256, self.effects.unix_s()
         outcome = await self.changes.act(
             actor, lambda directory: joining.create(directory, digest, message.uses, message.valid_s, unix_s)

@@ -8,7 +8,6 @@ from typing import Any
 from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import UsageError
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.people.older import FindOlder, refuse_beside_older
 from dcnr.orchestrator.people.rebinding import Rebinding
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import PAGE, StoredSubmissions
@@ -29,7 +28,7 @@ _QUOTED_CHARACTERS = 40
 
 
 class Moderation:
-    """The handlers of requests about moderation. ``older`` finds the living orchestrators that would skip its log entries."""
+    """The handlers of requests about moderation."""
 
     def __init__(
         self,
@@ -37,13 +36,11 @@ class Moderation:
         submissions: StoredSubmissions,
         directory: StoredLog[Directory],
         rebinding: Rebinding,
-        older: FindOlder,
     ) -> None:
         self._effects = effects
         self._submissions = submissions
         self._directory = directory
         self._rebinding = rebinding
-        self._older = older
 
     async def review(self, person: str, message: m.ReviewSubmission) -> dict[str, Any]:
         """Logs a review, if there is one, and returns the next submission. Its author and the other reviews stay hidden.
@@ -80,7 +77,6 @@ class Moderation:
         return private.logged_marks(_content(submission, text))
 
     async def undo(self, person: str, id: str, seen: int) -> dict[str, Any]:
-        await refuse_beside_older(self._older, "a review cannot be undone")
         submissions, unix_s = self._submissions, self._effects.unix_s()
         undone = moderation.find(await submissions.fresh(), id)
         outcome = await self._rebinding.naming(
@@ -112,7 +108,6 @@ class Moderation:
             "via": message.via[:_VIA_CHARACTERS],
             "reason": moderation.checked_reason(message.reason),
         }
-        await refuse_beside_older(self._older, "submissions cannot be removed or reopened")
         submissions = self._submissions
         state = await submissions.fresh()
         submission = moderation.find(state, message.submission)

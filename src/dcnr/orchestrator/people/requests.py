@@ -19,7 +19,6 @@ from dcnr.membership.names import invented
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.changes import PeopleChanges
 from dcnr.orchestrator.people.corrections import list_corrections
@@ -54,7 +53,7 @@ from dcnr.trust.readers import TRUSTED, Audience, Privacy, charter_audience, may
 
 
 class People:
-    """The handlers of all requests about people, submissions, documents, votes and provenance. ``leases`` know the store's older orchestrators."""
+    """The handlers of all requests about people, submissions, documents, votes and provenance."""
 
     def __init__(
         self,
@@ -64,7 +63,6 @@ class People:
         releases: StoredReleases,
         submissions: StoredSubmissions,
         rule: PromotionRule,
-        leases: Leases,
         sessions: Sessions,
         promotion: Promoter,
     ) -> None:
@@ -76,13 +74,13 @@ class People:
         self.directory = StoredLog(effects, Directory())
         self.submissions = submissions
         self._rebinding = Rebinding(effects, submissions)
-        self._moderation = Moderation(effects, submissions, self.directory, self._rebinding, leases.without_moderation)
+        self._moderation = Moderation(effects, submissions, self.directory, self._rebinding)
         self._documents = StoredDocuments(effects, submissions)
         self._encoder = StoredEncoder(effects, self.submissions)
-        self._changes = PeopleChanges(effects, self.directory, self.submissions, rule.votes, leases.without_organizers)
+        self._changes = PeopleChanges(effects, self.directory, self.submissions, rule.votes)
         plans = ErasurePlans(effects, self.directory, self.submissions, rule.votes, releases, sessions)
         self.erasure = Erasure(plans, self._changes, self._anybody)
-        self._links = JoinLinks(effects, self.directory, self.submissions, self._changes, leases.without_join_links)
+        self._links = JoinLinks(effects, self.directory, self.submissions, self._changes)
         self.machines: Machines | None = None
         if effects.community is not None and admissions is not None:
             self.machines = Machines(effects, effects.community, admissions, self.directory, self._confirmed)

@@ -96,7 +96,6 @@ class Clients:
             self.releases,
             submissions,
             rule,
-            leases,
             sessions,
             self.release_requests.promotion,
         )
