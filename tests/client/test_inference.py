@@ -589,12 +589,12 @@ async def test_a_response_that_fills_one_context_goes_on_where_it_is_longer() ->
 
 
 async def test_a_prompt_that_is_only_scored_is_sent_once_and_may_end_with_a_target_beyond_the_context() -> None:
-    network = Network(replica("old"), replica("new", tokens_per_s=1.0, features=("long-context",)))
+    network = Network(replica("a"))
     async with network.client() as client, client.answers("it") as answers, asyncio.timeout(5):
         for length in (40, 41):
             pieces = [piece async for piece in answers.stream((1,) * length, max_tokens=0, prompt_logprobs=True)]
             assert (sum(len(piece.prompt_logprobs) for piece in pieces), pieces[-1].finish) == (length - 1, "length")
-    assert [name for name, _ in network.questions] == ["old", "new"]
+    assert [name for name, _ in network.questions] == ["a", "a"]
 
 
 async def test_what_cannot_be_answered_is_refused_at_once() -> None:
@@ -662,15 +662,11 @@ async def test_a_constraint_is_only_sent_to_replicas_with_the_same_token_masks()
             await ask(answers, constraint=constraint)
 
 
-async def test_min_tokens_is_only_sent_to_replicas_that_follow_it() -> None:
-    old, new = replica("old", tokens_per_s=99.0), replica("new", features=("min-tokens",))
-    network = Network(old, new)
+async def test_min_tokens_is_sent_to_the_replica() -> None:
+    network = Network(replica("a"))
     async with network.client() as client, client.answers("it") as answers:
         await ask(answers, min_tokens=3, stop=(89,))
-    assert [(name, question.min_tokens) for name, question in network.questions] == [("new", 3)]
-    async with Network(old).client() as client, client.answers("it") as answers:
-        with pytest.raises(UsageError, match=r"min_tokens: .* too old"):
-            await ask(answers, min_tokens=3, stop=(89,))
+    assert [(name, question.min_tokens) for name, question in network.questions] == [("a", 3)]
 
 
 async def test_a_load_that_fails_again_and_again_ends_the_request_with_its_reason() -> None:

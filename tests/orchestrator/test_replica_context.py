@@ -16,7 +16,6 @@ from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.positions import with_context
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import llama
-from dcnr.training.recipe import FEATURES, LONG_CONTEXT
 from tests.huggingface.tiny_models import spec_of
 from tests.orchestrator.test_replicas import LIMITS, Bench
 from tests.pnode.lab import Lab
@@ -27,7 +26,6 @@ _LONG = analyse(llama(layers=4, dim=8, heads=2, vocab=90, context=POSITIONS).def
 NETWORK = analyse(with_context(_LONG, 128).definition)
 NEEDS = memory(NETWORK, "int8", LIMITS)
 LEAST = NEEDS.fixed + NEEDS.least
-OLD = tuple(name for name in FEATURES if name != LONG_CONTEXT)
 
 
 def contexts(bench: Bench) -> dict[str, int]:
@@ -52,18 +50,17 @@ def test_a_pnode_serves_as_much_of_the_context_as_its_memory_allows() -> None:
 
 def test_a_longer_context_counts_before_speed_and_is_replaced_at_once() -> None:
     bench = Bench(network=NETWORK)
-    old = bench.join("old", 99.0, features=OLD)
-    bench.join("small", 50.0, memory_bytes=LEAST)
+    small = bench.join("small", 50.0, memory_bytes=LEAST)
     large, other = bench.join("large", 2.0), bench.join("other", 1.0)
     bench.follow()
     assert contexts(bench) == {"large": POSITIONS}
     assert bench.told[1].context == 128, "older clients ask any replica for that much"
     bench.report(large, context=POSITIONS, waiting=1)
     bench.report(large, context=POSITIONS)
-    bench.report(old)
-    assert contexts(bench) == {"large": POSITIONS, "old": 128}
+    bench.report(small)
+    assert contexts(bench) == {"large": POSITIONS, "small": 128}
     bench.lose(large)
-    assert contexts(bench) == {"old": 128, other: POSITIONS}
+    assert contexts(bench) == {"small": 128, other: POSITIONS}
 
 
 def test_a_pnode_with_a_much_longer_context_gets_a_replica_and_keeps_it() -> None:
@@ -80,14 +77,14 @@ def test_a_pnode_with_a_much_longer_context_gets_a_replica_and_keeps_it() -> Non
 
 
 def test_a_split_model_has_the_context_that_all_its_stages_allow() -> None:
-    def split(**second: object) -> int:
+    def split() -> int:
         network = analyse(
             with_context(analyse(llama(layers=4, dim=256, heads=2, vocab=90, context=4096).definition()), 16).definition
         )
         bench, whole = Bench(network=network), memory(network, "int8", LIMITS)
         size = whole.fixed + whole.least - 1
         bench.join("a", memory_bytes=size)
-        bench.join("b", memory_bytes=size, **second)
+        bench.join("b", memory_bytes=size)
         bench.follow()
         (context,) = contexts(bench).values()
         for peer in "ab":
@@ -103,7 +100,6 @@ def test_a_split_model_has_the_context_that_all_its_stages_allow() -> None:
         return context
 
     assert 64 < split() < 4096
-    assert split(features=OLD) == 16
 
 
 def test_a_batch_job_gets_every_pnode_with_room_and_frees_them_at_its_end() -> None:

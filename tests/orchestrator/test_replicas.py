@@ -235,53 +235,6 @@ def precisions(bench: Bench) -> dict[str, list[str]]:
     return {peer: [message.precision for message in bench.asked[PeerId(peer)].values()] for peer in bench.serving()}
 
 
-@pytest.mark.parametrize("released", [False, True])
-def test_older_pnodes_serve_in_fp16_until_a_pnode_with_room_offers_int8(released: bool) -> None:
-    bench = Bench(released=released)
-    old = bench.join("old", 99.0, features=OLDER)
-    bench.join("small", memory_bytes=1 << 20)
-    bench.follow()
-    bench.report(old)
-    assert (precisions(bench), bench.ready()) == ({"old": ["fp16"]}, ["old"])
-    new = bench.join("new", 1.0)
-    bench.wait(10, lambda: bench.report(old))
-    assert (precisions(bench), bench.ready()) == ({"old": ["fp16"], "new": ["int8"]}, ["old"])
-    bench.report(new)
-    assert (precisions(bench), bench.ready()) == ({"new": ["int8"]}, ["new"])
-    bench.lose(new)
-    bench.wait(10)
-    bench.report(old)
-    assert (precisions(bench), bench.ready()) == ({"old": ["fp16"]}, ["old"])
-
-
-@pytest.mark.parametrize("obstacle", ["memory", "trust", "failure"])
-def test_a_new_pnode_that_cannot_take_over_leaves_the_model_in_fp16(obstacle: str) -> None:
-    bench = Bench(community=community())
-    old = bench.join("old", operator="o", features=OLDER)
-    need = memory(NETWORK, "int8", LIMITS)
-    changed = {"memory": {"memory_bytes": need.fixed + need.least - 1}, "trust": {"operator": ""}}.get(obstacle, {})
-    new = bench.join("new", **{"operator": "o"} | changed)
-    bench.follow()
-
-    def report() -> None:
-        bench.report(old)
-        bench.report(new, "failed", reason="its disk is broken")
-
-    bench.wait(3 * LIMITS.serving_poll_s, report)
-    for _ in range(40):
-        bench.wait(LIMITS.heartbeat_interval_s, report)
-        assert (precisions(bench)["old"], bench.ready()) == (["fp16"], ["old"])
-
-
-def test_an_older_pnode_is_not_asked_for_what_its_own_admission_refuses() -> None:
-    need = memory(NETWORK, "fp16", LIMITS)
-    bench = Bench()
-    bench.join("old", 99.0, features=OLDER, memory_bytes=need.fixed + need.least)
-    bench.join("new", 1.0, memory_bytes=need.fixed + need.least)
-    bench.follow(precision="fp16")
-    assert bench.serving() == ["new"]
-
-
 def test_a_precision_that_was_asked_for_is_never_replaced() -> None:
     bench = Bench()
     bench.join("old", features=OLDER)

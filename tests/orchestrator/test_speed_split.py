@@ -22,13 +22,11 @@ from dcnr.orchestrator.inference.splitting import ends_by_speed, layout_of
 from dcnr.orchestrator.primary import PrimaryRole
 from dcnr.orchestrator.standby.role import StandbyRole
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import FEATURES, PIPELINED_PREFILL
 from tests.orchestrator.test_replicas import LIMITS, Bench
 from tests.transport.community import community
 
 NETWORK = analyse(gpt(layers=4, dim=512, heads=2, vocab=8000, context=40).definition())
 LAYOUT = layout_of(rewritten(NETWORK, SERVING), "int8")
-OLDER = tuple(feature for feature in FEATURES if feature != PIPELINED_PREFILL)
 
 
 class Lan(Bench):
@@ -108,13 +106,12 @@ def test_stages_are_cut_by_speed_beside_the_whole_replicas(gflops: tuple[float],
     assert 1.15 < split.prefill_per_s / whole.prefill_per_s < 1 / shares[0]
 
 
-@pytest.mark.parametrize(("features", "share"), [(tuple(FEATURES), 0.75), (OLDER, 0.5)])
-def test_a_split_for_memory_is_cut_by_speed_if_its_prefill_is_pipelined(features: tuple[str], share: float) -> None:
+def test_a_split_for_memory_is_cut_by_speed() -> None:
     needs = memory(NETWORK, "int8", LIMITS)
-    lan = Lan(30, 10, memory_bytes=needs.fixed + needs.least - 1, features=features).run()
+    lan = Lan(30, 10, memory_bytes=needs.fixed + needs.least - 1).run()
     (order,) = lan.asked[PeerId("a")].values()
     shares = LAYOUT.shares([len(order.parts[0].vnodes), len(LAYOUT.vnodes)])
-    assert shares[[part.host.peer for part in order.parts].index("a")] == pytest.approx(share, abs=0.01)
+    assert shares[[part.host.peer for part in order.parts].index("a")] == pytest.approx(0.75, abs=0.01)
     assert "as the spare" in lan.comparison.reason
 
 
@@ -126,7 +123,6 @@ def test_a_split_for_memory_is_cut_by_speed_if_its_prefill_is_pipelined(features
         ({"hostname": "one"}, {}, "near each other"),
         ({"hostname": "one", "pinned_cores": (0,)}, {}, "near each other"),
         ({"upload_limit_bytes_per_s": 5e4}, {}, "times as fast"),
-        ({"features": OLDER}, {}, "2 PNodes: too old"),
         ({"often_away": True}, {}, "often paused"),
         ({}, {"leaving": True}, "1 PNode: paused"),
         ({}, {"trains": True}, "1 PNode: busy with training"),

@@ -25,7 +25,7 @@ from dcnr.pnode.audit.misbehavior_names import MISLABELLED
 from dcnr.protocol.messages import FollowSession, Heartbeat, ReadSession, SessionList, SessionQuery, TicketAnswer
 from dcnr.session.events import parse
 from dcnr.session.log import Author, Entry
-from dcnr.training.recipe import UNMERGED_ADAPTERS, Recipe
+from dcnr.training.recipe import Recipe
 from tests.orchestrator.test_orchestrator import asked
 from tests.pnode.ballast import Ballast
 from tests.scenarios.stage import Stage, halves
@@ -343,21 +343,6 @@ def test_memory_that_became_free_bit_by_bit_does_not_delay_the_session() -> None
         stage.run_for(1.0)
     ballast.size_bytes = 0
     stage.run_for(3 * stage.limits.heartbeat_interval_s)
-    assert "orchestrator tells: step_done step=1" in stage.lines
-
-
-def test_an_older_pnode_that_needs_more_than_estimated_is_left_alone_until_memory_becomes_free() -> None:
-    stage, ballast = refusing(1000)
-    hosts, node = stage.pnodes[0].machine._hosts, next(iter(stage.orchestrator.machine._effects.nodes.values()))
-    node.capabilities = replace(
-        node.capabilities, features=tuple(set(node.capabilities.features) - {UNMERGED_ADAPTERS})
-    )
-    hosts._take_memory = lambda host: 10
-    stage.run_for(200.0)
-    assert 2 <= stage.lines.count("orchestrator tells: ticket_refused") <= 6
-    del hosts._take_memory
-    ballast.size_bytes = 0
-    stage.run_for(5.0)
     assert "orchestrator tells: step_done step=1" in stage.lines
 
 

@@ -13,7 +13,6 @@ from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.pipeline.idle_audits import IdleAudits
 from dcnr.orchestrator.data_parallel.audit.step_audit import StepAudit
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import FEATURES, STREAMED_AUDITS
 from dcnr.trust.ledger import Ledger
 from tests.sim import occasions
 from tests.sim.test_unreachable import works
@@ -116,12 +115,6 @@ def test_an_auditor_that_lags_recomputes_adjacent_intervals_at_once(monkeypatch,
     monkeypatch.setattr(Auditors, "is_free", is_late)
     assert len(finished(pipeline(*liars))["quarantined"]) == len(liars)
     assert any(data["last"] - data["first"] > 2 for kind, data in events if kind == "audited")
-
-
-def test_a_pnode_that_cannot_preempt_an_audit_gets_no_idle_one(monkeypatch, events):
-    monkeypatch.delitem(FEATURES, STREAMED_AUDITS)
-    finished(pipeline())
-    assert not results(events)
 
 
 def test_a_lying_stage_is_convicted_and_undone():

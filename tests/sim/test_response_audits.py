@@ -31,7 +31,7 @@ from dcnr.session.log import signed_to_json
 from dcnr.session.release import weights_key
 from dcnr.store.mirror import layout
 from dcnr.training.dataset import TokenizerRef
-from dcnr.training.recipe import FEATURES, SIGNED_TOKENS, STREAMED_AUDITS, Recipe
+from dcnr.training.recipe import FEATURES, SIGNED_TOKENS, Recipe
 from dcnr.trust import stages
 from dcnr.trust.evidence import open_sealed, privacy_of
 from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, TRUSTED_DATA
@@ -352,8 +352,6 @@ def test_the_advice_for_an_unaudited_model_helps() -> None:
     assert village.orchestrator.machine._pnodes.idle(trusted.peer).startswith("needed to audit 'words'")
     assert village.ask(m.GetStatus())[0].unaudited == (m.UnauditedModel(name="words", reason=advice),)
     assert village.verdict(response := village.response()) == m.AnswerReported(result="unchecked", reason=advice)
-    village.restart(trusted, features=tuple(name for name in FEATURES if name != STREAMED_AUDITS))
-    assert "upgrade it" in village.told[-1].unaudited
     village.restart(
         trusted, features=tuple(FEATURES), memory_bytes=MIB * int(re.findall(r"--memory (\d+)MiB", advice)[0])
     )

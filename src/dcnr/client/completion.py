@@ -15,7 +15,6 @@ from dcnr.inference.validation import only_scores
 from dcnr.inference_types import LENGTH, STOP
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
-from dcnr.training.recipe import LONG_CONTEXT
 
 KEEPALIVE = TokenChunk(fingerprint="")
 
@@ -57,7 +56,7 @@ class Completion:
     def room(self, replica: m.Replica) -> int:
         """The most tokens that this request's prompt and completion may have on a replica."""
         scores = only_scores(self.request.max_tokens, self.request.prompt_logprobs)
-        return replica.context + 1 if scores and LONG_CONTEXT in replica.features else replica.context
+        return replica.context + 1 if scores else replica.context
 
     def remaining(self) -> m.Ask:
         """The request whose prompt includes the tokens so far."""

@@ -15,7 +15,6 @@ from dcnr.ids import PeerId
 from dcnr.inference.validation import too_long
 from dcnr.inference_types import CONSTRAINTS
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import MIN_TOKENS
 
 _LONG_TOKENS = 512
 """Room for a completion that suffices for routing. ``max_tokens`` is often the longest context, which a split for speed may not have."""
@@ -152,10 +151,8 @@ class ReplicaChooser:
             has_room = completion.room(replica) >= least_room
             if replica.state == "ready" and has_room and not self._replicas.excludes(replica):
                 ready.append(replica)
-        if completion.request.min_tokens:
-            ready = _with_feature(ready, MIN_TOKENS, "min_tokens")
         if completion.request.constraint:
-            ready = _with_feature(ready, CONSTRAINTS, "structured output or logit_bias")
+            ready = _with_constraints(ready)
         return ready
 
     def _best(self, available: list[m.Replica], completion: Completion, now: float) -> m.Replica:
@@ -201,12 +198,11 @@ def _obstacle(replica: m.Replica, completion: Completion) -> str:
     return f"their response cannot be validated: {why}" if why else ""
 
 
-def _with_feature(replicas: Sequence[m.Replica], feature: str, setting: str) -> list[m.Replica]:
-    """The replicas with the feature that a request's ``setting`` needs. Raises :class:`NotInThisVersion` if all of them lack it."""
-    capable = [replica for replica in replicas if feature in replica.features]
+def _with_constraints(replicas: Sequence[m.Replica]) -> list[m.Replica]:
+    """The replicas that support this version's constraints. Raises :class:`NotInThisVersion` if none does."""
+    capable = [replica for replica in replicas if CONSTRAINTS in replica.features]
     if replicas and not capable:
         raise NotInThisVersion(
-            f"{setting}: the orchestrator or the PNodes that serve this model are too old for it",
-            argument=setting if setting.isidentifier() else "",
+            "structured output or logit_bias: the orchestrator or the PNodes that serve this model are too old for it"
         )
     return capable

@@ -22,7 +22,6 @@ from dcnr.model.positions import declared_length
 from dcnr.protocol import messages as m
 from dcnr.reason_codes import code_of
 from dcnr.session.release import Release
-from dcnr.training.recipe import LONG_CONTEXT
 from dcnr.trust.readers import Audience, Privacy, Reader, may_read
 
 _REJECTED_S = 600.0
@@ -88,7 +87,7 @@ def expected_context(network: Network | Definition, precision: str, nodes: Seque
         return declared_length(network.definition)
     needs = memory(network, precision_for(network, precision), limits)
     lengths = [
-        min(needs.context(free), needs.longest if LONG_CONTEXT in node.capabilities.features else needs.declared)
+        needs.context(free)
         for node in nodes
         if node.colour == "green" and not (node.leaving or node.untrusted or node.quarantine)
         if (free := node.memory_free_bytes + node.kept_bytes) >= needs.fixed + needs.least

@@ -111,10 +111,6 @@ WEIGHT_FORMATS: Final[Mapping[str, WeightFormat]] = {
 }
 DEFAULT_FORMAT: Final = WEIGHT_FORMATS["int8"]
 """The format of a model whose clients ask for none."""
-FALLBACK_FORMAT: Final = WEIGHT_FORMATS["fp16"]
-"""The format that replaces the default if only PNodes without its feature can serve a model."""
-PAGED_KV_CACHE: Final = DEFAULT_FORMAT.feature
-"""The feature by which a PNode with a paged KV cache is recognized. Every PNode that announces a format has one."""
 GGUF_FORMAT: Final = WEIGHT_FORMATS["gguf"]
 """The format of all models with GGUF tensor types, and of no others. Each matrix keeps its type; one without a type is F32."""
 

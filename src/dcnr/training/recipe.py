@@ -37,18 +37,10 @@ NOT_REPEATABLE = "--exact mixed admits every CPU type and GPUs, so repeating the
 DELAY_FROM_SCRATCH = "warning: from random weights, a delay as with --links home costs AdamW many more steps for the same loss. Use --optimizer muon"
 SEPARATE_WEIGHT_GRADIENTS = "weight-gradients-step"
 """Name of the PNode feature of computing weight gradients separately from the backward pass (``weight_gradients="step"``)."""
-MIN_TOKENS = "min-tokens"
-"""Name of the PNode feature of supporting :attr:`dcnr.inference_types.Ask.min_tokens`."""
 INFERENCE = "answers"
 """Name of the PNode feature of serving inference requests with a whole model, which no recipe needs."""
-PIPELINED_PREFILL = "pipelined-prefill"
-"""The PNode feature of serving a split model with several batches of one sequence in flight."""
 SIGNED_TOKENS = "signed-tokens"
 """The PNode feature of signing tokens as they are streamed, and its work as a pipeline stage of a served model."""
-STREAMED_AUDITS = "streamed-audits"
-"""The PNode feature of auditing responses, also those of split models, with one block of the weights in memory at a time."""
-LONG_CONTEXT = "long-context"
-"""Name of the PNode feature of serving sequences that are longer than a model's declared input, which no recipe needs."""
 LORA = "lora"
 """Name of the PNode feature of training and serving models with LoRA adapters."""
 LORA_INT8 = "lora-int8"
@@ -543,16 +535,17 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     "trim-padding": lambda recipe, _: recipe.trim_padding,
     INFERENCE: lambda recipe, _: False,
     RELEASES: lambda *_: False,
-    MIN_TOKENS: lambda *_: False,
-    LONG_CONTEXT: lambda *_: False,
-    PIPELINED_PREFILL: lambda *_: False,
+    "min-tokens": lambda *_: False,
+    "long-context": lambda *_: False,
+    "pipelined-prefill": lambda *_: False,
     SIGNED_TOKENS: lambda *_: False,
-    STREAMED_AUDITS: lambda *_: False,
+    "streamed-audits": lambda *_: False,
     UNMERGED_ADAPTERS: lambda *_: False,
     **{each.feature: lambda *_: False for each in WEIGHT_FORMATS.values() if each.feature},
 }
 """The table of all that a PNode may be able to do, each with a test of whether a recipe needs it, given all optimizers in
-use. A PNode announces the rows that its code and its machine support, and only gets work that needs no others."""
+use. A PNode announces the rows that its code and its machine support, and only gets work that needs no others. Some rows are
+only read by peers of 0.6.0."""
 
 
 def missing_features(needed: Iterable[str], announced: Iterable[str]) -> frozenset[str]:

@@ -25,7 +25,6 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.auditing import PREEMPTED
 from dcnr.session.audit_facts import AuditFacts
 from dcnr.session.light_pnodes import lacks_torch
-from dcnr.training.recipe import STREAMED_AUDITS
 from dcnr.trust.draws import Draw
 from dcnr.trust.ledger import SettledWork
 from dcnr.trust.readers import Privacy
@@ -294,16 +293,12 @@ class Auditors:
         self._running[running.id] = running
 
     def idle(self, query: AuditorQuery, hosts: Collection[PeerId]) -> list[PeerId]:
-        """The trusted PNodes that are suitable, and have no other work than audits. ``hosts``: those of the audited session. Older ones are left
-        out: they ignore ``Tickets.preemptible``, so they would shrink or refuse a replica for the sake of an idle audit."""
+        """The trusted PNodes that are suitable, and have no other work than audits. ``hosts``: those of the audited session."""
         nodes = self._effects.nodes
         return [
             peer
             for peer in self._suitable(query)
-            if self.is_trusted(peer)
-            and peer not in hosts
-            and nodes[peer].is_idle(but=query.session)
-            and STREAMED_AUDITS in nodes[peer].capabilities.features
+            if self.is_trusted(peer) and peer not in hosts and nodes[peer].is_idle(but=query.session)
         ]
 
     def is_free(self, peer: PeerId) -> bool:

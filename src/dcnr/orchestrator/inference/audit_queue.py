@@ -17,7 +17,6 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.auditor_set import AuditNeeds, AuditorSet
 from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import STREAMED_AUDITS
 from dcnr.trust.readers import Privacy
 
 BATCH_AUDITS = 16
@@ -194,8 +193,8 @@ class AuditQueue:
     def _untrusted_candidates(self, privacy: Privacy) -> list[Node]:
         """The untrusted PNodes that may read a request, and are most likely to have room for an auditor."""
 
-        def rank(node: Node) -> tuple[bool, bool, int]:
-            return STREAMED_AUDITS in node.capabilities.features, not node.trains, node.capabilities.memory_bytes
+        def rank(node: Node) -> tuple[bool, int]:
+            return not node.trains, node.capabilities.memory_bytes
 
         untrusted = (node for node in self._effects.nodes.values() if not node.operator and node.available)
         readers = (node for node in untrusted if reads(self._effects, node, privacy))

@@ -22,7 +22,7 @@ from dcnr.orchestrator.inference.replica_placement import room_on, unfit
 from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS, auditor_id
-from dcnr.training.recipe import MIN_TOKENS, STREAMED_AUDITS, missing_features, remedy_for
+from dcnr.training.recipe import missing_features, remedy_for
 from dcnr.trust.responses import ResponseReceipt
 
 _FREE_PER_BATCH_BYTE = 4
@@ -44,13 +44,11 @@ class AuditNeeds:
 
     @staticmethod
     def of(response: ResponseReceipt) -> AuditNeeds:
-        features = {MIN_TOKENS} if response.min_tokens else set()
-        features |= {response.constraint.feature} if response.constraint else set()
         return AuditNeeds(
             split=response.stages is not None,
             serving_class=response.serving_class,
             tokens=len(response.prompt) + len(response.tokens),
-            features=frozenset(features),
+            features=frozenset({response.constraint.feature} if response.constraint else ()),
         )
 
 
@@ -131,8 +129,6 @@ class AuditorSet:
             return self._memory_advice(node, needs) if 0 < state.context < needs.tokens else ""
         if self._fits_replica(node, needs):
             return ""
-        if STREAMED_AUDITS not in node.capabilities.features:
-            return "is too old to audit a model that it does not serve, upgrade it"
         if peer in self._failed:
             return f"could not load its auditor: {self._failed[peer][1]}"
         return self._memory_advice(node, needs) if self.missing_bytes(node, needs) > self._yielding_bytes(node) else ""

@@ -16,7 +16,6 @@ from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica_placement import counted, unfit
 from dcnr.orchestrator.inference.splitting import LEAST_GAIN, Split, ends_by_speed, split_at
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import PIPELINED_PREFILL
 
 _NEAR_S: Final = 0.02
 """Longest round trip between stages. It includes Wi-Fi, but hardly home connections, whose uplinks are often not measured yet."""
@@ -28,8 +27,6 @@ def why_no_stage(weights: ModelVersion, node: Node) -> str:
     """Why a PNode must not have a stage of a split for speed, or ''."""
     if reason := unfit(weights.need, weights.effects, node):
         return reason
-    if PIPELINED_PREFILL not in node.capabilities.features:
-        return "too old for pipelined prefill, upgrade it"
     if GGUF_FORMAT.feature not in node.capabilities.features:
         return "without the native kernels"
     if node.capabilities.often_away:

@@ -93,16 +93,12 @@ class ModelVersion:
     @cached_property
     def need(self) -> ReplicaNeeds:
         network, limits = self.network, self.effects.limits
-        size, older_bytes = memory(network, self.precision, limits), 0
-        if not WEIGHT_FORMATS[self.precision].always_paged:
-            whole = self.layout.size(0, len(self.layout.vnodes), self.layout.cached(1, limits))
-            older_bytes = limits.serving_overhead_bytes + whole
+        size = memory(network, self.precision, limits)
         adapters = self.trained.adapter_vnodes
         return ReplicaNeeds(
             serving=self.id,
             model=f"{network.id} {self.precision}",
             size_bytes=size.fixed + size.least + adapter_bytes(self.trained),
-            older_extra_bytes=max(0, older_bytes - size.fixed - size.least),
             lora=bool(self.trained.adapters),
             unmerged=self.unmerged,
             torch=not all(kernel_families(network.vnodes[v]) for v in network.upstream([network.results[0].node_id])),

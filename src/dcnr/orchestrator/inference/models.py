@@ -16,7 +16,7 @@ from dcnr.errors import DCNRError, Refused, Unavailable, UnknownName, UsageError
 from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
-from dcnr.model.weight_formats import GGUF_FORMAT, precisions
+from dcnr.model.weight_formats import DEFAULT_FORMAT, GGUF_FORMAT, precisions
 from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.rules import believes_client, lacks_trusted, reader_of
 from dcnr.orchestrator.effects import Effects
@@ -25,7 +25,6 @@ from dcnr.orchestrator.inference.audit_queue import AuditQueue
 from dcnr.orchestrator.inference.claims import OngoingSessions, TrainingClaims
 from dcnr.orchestrator.inference.memory_advice import why_hopeless
 from dcnr.orchestrator.inference.model_version import ModelVersion
-from dcnr.orchestrator.inference.precision import default_precision
 from dcnr.orchestrator.inference.replica import Replica
 from dcnr.orchestrator.inference.replicas import FormerSplit, ReplicaSet
 from dcnr.orchestrator.inference.turns import UNLOAD_S, Loaded, Turns, Waiter
@@ -144,11 +143,7 @@ class ServedModels:
         weights = await find(name, precision)
         if weights.network.gguf:
             return weights.in_precision(GGUF_FORMAT.name)
-        return weights.in_precision(precision or self._default_precision(name, weights))
-
-    def _default_precision(self, name: str, weights: ModelVersion) -> str:
-        subscription = self._subscriptions.get((name, ""))
-        return default_precision(weights, [] if subscription is None else subscription.sets, self._effects)
+        return weights.in_precision(precision or DEFAULT_FORMAT.name)
 
     def gone(self, request: int) -> None:
         """Unsubscribes a client that has closed its stream."""
@@ -260,7 +255,7 @@ class ServedModels:
             if self._subscriptions.get((subscription.name, subscription.precision)) is not subscription:
                 return
             newest = subscription.next or subscription.served
-            precision = subscription.precision or self._default_precision(subscription.name, newest.weights)
+            precision = subscription.precision or DEFAULT_FORMAT.name
             other_precision = newest.weights.precision != precision
             unfit = newest.failing or other_precision
             rest_s = 0.0 if newest.weights.released or unfit else limits.serving_renewal_s

@@ -11,7 +11,7 @@ from dcnr.membership.roster import Node, packed_bytes
 from dcnr.model.compatibility import announced
 from dcnr.model.inference_memory import InferenceMemory
 from dcnr.model.memory import mb
-from dcnr.model.weight_formats import PAGED_KV_CACHE, WeightFormat
+from dcnr.model.weight_formats import WeightFormat
 from dcnr.orchestrator.community.rules import may_serve_on_gpu, reads, trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol.heartbeats import ServingState
@@ -20,7 +20,6 @@ from dcnr.session.gpu_speed import expected_speedup
 from dcnr.session.light_pnodes import is_light
 from dcnr.training.recipe import (
     INFERENCE,
-    LONG_CONTEXT,
     LORA,
     LORA_INT8,
     UNMERGED_ADAPTERS,
@@ -49,8 +48,6 @@ class ReplicaNeeds:
     """Key for measured speeds: the model and the precision, whatever the weights are."""
     size_bytes: int
     """Least memory with which a PNode can serve the model."""
-    older_extra_bytes: int = 0
-    """Further memory that a PNode without a paged KV cache asks for. It also keeps tied matrices twice."""
     flops: int
     """Floating-point operations per token."""
     lora: bool = False
@@ -98,18 +95,10 @@ class ReplicaNeeds:
         mapped = packed_bytes(node, self.network, replicas, self.packed) if self.base else 0
         return room_on(node, effects, self.serving) + mapped
 
-    def size_on(self, node: Node) -> int:
-        """The least memory that a PNode of this version asks for."""
-        return self.size_bytes + (0 if PAGED_KV_CACHE in node.capabilities.features else self.older_extra_bytes)
-
     def missing_on(self, node: Node, effects: Effects) -> int:
         """The memory that a PNode lacks for a whole replica; not positive = it has enough."""
         held_bytes = sum(state.reserved_bytes for state in node.servings if state.serving == self.serving)
-        return self.size_on(node) - self.free_on(node, effects) - held_bytes
-
-    def longest_on(self, node: Node) -> int:
-        """The context length that a PNode's version allows: older ones only serve the model's declared input length."""
-        return self.memory.longest if LONG_CONTEXT in node.capabilities.features else self.memory.declared
+        return self.size_bytes - self.free_on(node, effects) - held_bytes
 
     def context_on(self, node: Node, effects: Effects) -> int:
         """The context length of a PNode's replica of the whole model: as it has reported, or else as its free memory would allow."""
@@ -118,7 +107,7 @@ class ReplicaNeeds:
         ]
         if states := own or self.sharing_on(node):
             return min(states[0].context or self.memory.declared, self.memory.longest)
-        return min(self.longest_on(node), self.memory.context(self.free_on(node, effects)))
+        return self.memory.context(self.free_on(node, effects))
 
     def context_class(self, context: int) -> int:
         """Ranks a context length, 0 being the model's full one. Those within a factor of two mostly rank equal, so that speed decides."""
@@ -236,5 +225,5 @@ def _no_memory(need: ReplicaNeeds, effects: Effects, node: Node) -> str:
     if any(state.serving == need.serving and state.state == "ending" for state in node.servings):
         return "finishing its last requests of this model before it begins again"
     if need.missing_on(node, effects) > 0:
-        return f"less free memory than the {mb(need.size_on(node))} that the model needs for inference"
+        return f"less free memory than the {mb(need.size_bytes)} that the model needs for inference"
     return ""

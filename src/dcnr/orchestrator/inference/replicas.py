@@ -548,7 +548,7 @@ class ReplicaSet:
             for peer in filter(rooms.__contains__, (*freed, *rooms)):
                 emptied_bytes = nodes.free_bytes(nodes[peer], None) + freed.get(peer, 0)
                 missing_bytes = need.missing_on(nodes[peer], effects)
-                if emptied_bytes >= need.size_on(nodes[peer]) or missing_bytes <= 0:
+                if emptied_bytes >= need.size_bytes or missing_bytes <= 0:
                     return {peer: missing_bytes}
                 if not trusted and trusts(effects, nodes[peer]):  # A split with untrusted stages needs its auditor.
                     own = (state for state in nodes[peer].servings if state.serving == auditor_id(need.serving))

@@ -23,7 +23,6 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.forecasts import Forecaster
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, room_on, speeds, unfit
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import PIPELINED_PREFILL
 
 _TRIED: Final = 16
 """Number of PNodes, those with most memory, that are tried as the first stage."""
@@ -197,11 +196,10 @@ def divide(layout: ModelLayout, need: ReplicaNeeds, effects: Effects, free: Mapp
             if not (ends := stage_ends(layout, list(rooms.values()), cached)):
                 continue
             options.append((response_s(hosts, ends), hosts, ends))
-            if all(PIPELINED_PREFILL in nodes[peer].capabilities.features for peer in hosts):
-                # With room for this KV cache, the context is at least half of that with cuts by memory.
-                kept = max(cached, split_at(layout, need, effects, rooms, ends).positions)
-                if ends := ends_by_speed(layout, rooms, forecaster.prefill_per_s, kept):
-                    options.append((LEAST_GAIN * response_s(hosts, ends), hosts, ends))
+            # With room for this KV cache, the context is at least half of that with cuts by memory.
+            kept = max(cached, split_at(layout, need, effects, rooms, ends).positions)
+            if ends := ends_by_speed(layout, rooms, forecaster.prefill_per_s, kept):
+                options.append((LEAST_GAIN * response_s(hosts, ends), hosts, ends))
         if options:
             _, hosts, ends = min(options)
             return split_at(layout, need, effects, {peer: free[peer] for peer in hosts}, ends)
@@ -332,7 +330,7 @@ def split_at(
         spare_bytes = (rooms[peer] - layout.size(first, last, cached)) // 2
         cache = layout.cache(first, last)
         capacities.append(cache.tokens(cache.bytes(cached) + spare_bytes))
-    context = min(layout.context(len(rooms), min(capacities)), *(need.longest_on(effects.nodes[p]) for p in rooms))
+    context = min(layout.context(len(rooms), min(capacities)), need.memory.longest)
     positions = len(rooms) * layout.capacity(context)
     if layout.sequence[-1]:  # The number of slots follows from the KV cache, however short the context is.
         positions = max(positions, min(*capacities, ALL_SLOTS_TOKENS))

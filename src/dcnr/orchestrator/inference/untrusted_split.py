@@ -20,7 +20,7 @@ from dcnr.orchestrator.inference.replica import Replica
 from dcnr.orchestrator.inference.splitting import Split, divide, same_stages, split_at, stage_ends, stage_rooms
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import UNTRUSTED_SPLIT_GAIN, auditor_id
-from dcnr.training.recipe import SIGNED_TOKENS, STREAMED_AUDITS
+from dcnr.training.recipe import SIGNED_TOKENS
 
 _FAILURES_MOST: Final = 32
 _SEARCHED_SUSPECTS: Final = 8
@@ -143,7 +143,7 @@ class UntrustedSplits:
         free, lease = stage_rooms(weights.need, effects, (), ending, trusted=False), auditor_id(weights.id)
         spare = {}
         for peer in free:
-            if trusts(effects, nodes[peer]) and STREAMED_AUDITS in nodes[peer].capabilities.features:
+            if trusts(effects, nodes[peer]):
                 if any(state.serving == lease and state.reserved_bytes for state in nodes[peer].servings):
                     spare = {peer: free[peer]}
                     break

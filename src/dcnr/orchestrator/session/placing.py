@@ -24,10 +24,6 @@ from dcnr.orchestrator.session_log import Body
 from dcnr.protocol import messages as m
 from dcnr.session import events
 from dcnr.session.log import Base, Kind, SessionState, Spot, placed
-from dcnr.training.recipe import UNMERGED_ADAPTERS
-
-_OLDER_PATIENCE_MOST_S = 3600.0
-"""Longest time after which an older PNode that keeps refusing is asked again, although none of its memory has become free."""
 
 
 class Placing:
@@ -46,8 +42,6 @@ class Placing:
         """The earliest time at which a better placement is looked for."""
         self._refused: dict[PeerId, tuple[int, str]] = {}
         """Per PNode that has refused a ticket, its free bytes at that time and its reason, if that was not memory."""
-        self._older_patience_s: dict[PeerId, float] = {}
-        """Per older PNode that has lacked memory, how long it is left alone after its next refusal."""
         self._updating: set[PeerId] = set()
         """PNodes that refused to be an updater, because they are one for a session of another orchestrator."""
         self._waited_after = Instance(0)
@@ -72,7 +66,6 @@ class Placing:
 
     def lost(self, peer: PeerId) -> None:
         """Forget the refusal of a lost PNode, which may come back with more memory."""
-        self._older_patience_s.pop(peer, None)
         self._refused.pop(peer, None)
 
     # --- the placement --------------------------------------------------------------------------------------
@@ -395,7 +388,6 @@ class Placing:
         if answer.instance != session.state.instance or peer not in session.hosting.unticketed or not session.active:
             return
         if answer.accepted:
-            self._older_patience_s.pop(peer, None)
             session.hosting.unticketed.discard(peer)
             self.start_if_ready()
             return
@@ -413,39 +405,22 @@ class Placing:
         else:
             self._refused[peer] = (room, "") if answer.missing_bytes else (0, answer.reason)
         for_memory = bool(answer.missing_bytes) or exclusive
-        patience_s = self._patience_with(peer) if answer.missing_bytes else 0.0
-        effects.flows.start(self._retry(peer, room, needed, for_memory=for_memory, patience_s=patience_s))
+        effects.flows.start(self._retry(peer, room, needed, for_memory=for_memory))
         self.place()
-
-    def _patience_with(self, peer: PeerId) -> float:
-        """Counts a refusal for lack of memory. Returns how long the PNode is left alone unless memory becomes free; 0 = as usual.
-
-        Versions without unmerged adapters need more memory to train on an int8 base than is estimated here, and would refuse for ever.
-        """
-        effects = self._session.effects
-        patience_s = self._older_patience_s.get(peer, 0.0)
-        if UNMERGED_ADAPTERS not in effects.nodes[peer].capabilities.features:
-            self._older_patience_s[peer] = min(2 * patience_s or effects.limits.recover_wait_s, _OLDER_PATIENCE_MOST_S)
-        return patience_s
 
     def avoid(self, peer: PeerId, reason: str) -> None:
         """Leave out of the next placements a host that cannot load its states, like a PNode that has refused its ticket."""
         self._refused[peer] = 0, reason
         self._session.effects.flows.start(self._retry(peer, 0, 0, for_memory=False))
 
-    async def _retry(
-        self, peer: PeerId, room_bytes: int, needed_bytes: int, *, for_memory: bool, patience_s: float = 0.0
-    ) -> None:
+    async def _retry(self, peer: PeerId, room_bytes: int, needed_bytes: int, *, for_memory: bool) -> None:
         """Use a PNode again that refused a ticket of ``needed_bytes`` when it had ``room_bytes`` free. ``for_memory``: do so as soon as
         its heartbeats show that enough memory has become free, or after a backoff if they show some more. Otherwise it takes about
         ``recover_wait_s``, because nothing tells when a disk is cleared."""
         effects, limits = self._session.effects, self._session.effects.limits
         # Jitter keeps sessions of two orchestrators that blocked each other from colliding again.
         jitter, node = 0.5 + effects.share(self._session.id), effects.nodes[peer]
-        until = Instant(effects.awake + (patience_s or limits.recover_wait_s) * jitter)
-        refusal = self._refused.get(peer)
-        if patience_s:
-            room_bytes = max(room_bytes, node.memory_free_bytes)
+        until = Instant(effects.awake + limits.recover_wait_s * jitter)
         backoff_s = max(self._backoff_s, limits.heartbeat_interval_s)
         backed_off = Instant(effects.awake + backoff_s * jitter)
         pause_s, least_bytes, refused_at = limits.heartbeat_interval_s * jitter, room_bytes, effects.now
@@ -462,8 +437,6 @@ class Placing:
                 # Each attempt costs a log entry, so back off in case the memory does not suffice, or only seems to be free.
                 self._backoff_s = min(2 * backoff_s, limits.recover_wait_s)
                 break
-        if peer in self._older_patience_s and self._refused.get(peer, refusal) is not refusal:
-            return  # A later refusal has a longer wait.
         self._refused.pop(peer, None)
         self._updating.discard(peer)
         self.place_if_waiting()
