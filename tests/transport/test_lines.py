@@ -24,7 +24,6 @@ from dcnr.transport.grpc import links
 from dcnr.transport.grpc import server as server_module
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.generated import link_pb2, services_pb2
-from dcnr.transport.grpc.link import Handshake
 from dcnr.transport.grpc.server import serve
 from dcnr.transport.grpc.transport import EOF
 from dcnr.transport.grpc.uplink import ConnectionWindow
@@ -230,46 +229,6 @@ async def test_only_control_frames_come_in_pieces(inside: link_pb2.Frame) -> Non
 
 
 # --- peers of the released version -------------------------------------------------------------------------
-
-
-def as_released(peer: Peer) -> Peer:
-    """It says nothing of signs of life, sends none and understands none."""
-    hello, make = peer.hub._hello, peer.hub._make
-
-    def old_hello(*details: Any) -> bytes:
-        frame = link_pb2.Frame.FromString(hello(*details))
-        for name in ("says_alive", "begun", "begun_bytes", "takes_bundles"):
-            frame.hello.ClearField(name)
-        return frame.SerializeToString()
-
-    def old_make(remote: Any, nonce: str, stream: Any, terms: Handshake, **details: Any) -> Any:
-        return make(remote, nonce, stream, Handshake(), **details)
-
-    peer.hub._hello = old_hello  # type: ignore[method-assign]
-    peer.hub._make = old_make  # type: ignore[method-assign]
-    return peer
-
-
-@pytest.mark.parametrize("old_dials", [False, True])
-async def test_a_peer_that_says_nothing_of_signs_of_life_is_not_given_up_for_silence(old_dials: bool) -> None:
-    async with Peer("a", limits=QUICK) as a, as_released(Peer("b")) as b, Peer("c", limits=QUICK) as c:
-        await (b.linked(a) if old_dials else a.linked(b))
-        # Another link is given up meanwhile, which takes as long as this one would have had.
-        await a.linked(c)
-        a.hub._links[c.id].state.peer_acks = True
-        c.hub._links[a.id].state.peer_acks = False
-        await a.events.count("down", 1)
-        value = noise(3 << 20)
-        large = Leave(reason="x" * (2 << 20))
-        for one, other in ((a, b), (b, a)):
-            before = len(other.events.messages())
-            one.send_tensor(other, frame_of(value), value)
-            one.hub.send(other.id, large)
-            await other.events.count("received", before + 2)
-            assert other.events.messages()[before] == large
-            assert np.array_equal(other.value(other.events.messages()[-1]), value)
-        assert len(a.events.kinds("down")) == 1
-        assert b.events.kinds("down") == []
 
 
 # --- uploads -----------------------------------------------------------------------------------------------
@@ -612,14 +571,12 @@ async def test_a_silent_upload_ends_no_other_transfer_of_its_connection(monkeypa
     await hub.stop()
 
 
-@pytest.mark.parametrize("kind", ["get", "put", "put to a released receiver"])
+@pytest.mark.parametrize("kind", ["get", "put"])
 async def test_a_transfer_whose_connection_is_closed_reports_it(kind: str) -> None:
     shelf, hub = Waiting(), Peer("a").hub
     server = await serve("127.0.0.1:0", hub, None, None, shelf)
     asked = (PeerId("p"), SessionId("s"), Sha256("f" * 64), "token")
     async with DataClient(server.address, limits=QUICK) as client:
-        if kind == "put to a released receiver":
-            client._legacy_upload.add(server.address)
         transfer = client.get_object(*asked) if kind == "get" else client.put_object(*asked, b"xy")
         running = asyncio.create_task(transfer)
         await shelf.began.wait()
@@ -630,22 +587,6 @@ async def test_a_transfer_whose_connection_is_closed_reports_it(kind: str) -> No
         assert client._channels == {}
     shelf.go_on.set()
     await hub.stop()
-
-
-def test_a_released_receiver_gets_objects_as_it_knows_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    methods = server_module._object_methods
-
-    def released(*details: Any) -> Any:
-        return {name: method for name, method in methods(*details).items() if name != "SendObject"}
-
-    monkeypatch.setattr(server_module, "_object_methods", released)
-
-    async def work(shelf: Shelf, client: DataClient, address: str) -> None:
-        for data in (b"", noise(3 << 20).tobytes()):
-            await client.put_object(PeerId("p"), SessionId("s"), Sha256("f" * 64), "token", data, address)
-            assert list(shelf.objects.values()) == [data]
-
-    upload_through(Fault(), work)
 
 
 @pytest.mark.trial(long=True)

@@ -475,14 +475,18 @@ async def test_an_upload_that_is_refused_or_not_needed_before_its_end_says_so() 
         assert service.data.objects == {_shard(data): data}
 
 
-@pytest.mark.parametrize(("size", "came"), [(10, 9), (10, 11), (-1, 0), (9 << 30, 1)])
-async def test_an_upload_of_another_length_than_announced_is_refused(size: int, came: int) -> None:
+@pytest.mark.parametrize(("size", "came"), [(10, 11), (-1, 0), (9 << 30, 1)])
+async def test_an_upload_that_exceeds_its_announced_size_or_the_limit_is_refused(size: int, came: int) -> None:
     async with serving() as service:
         async with grpc.aio.insecure_channel(service.address, [("grpc.enable_http_proxy", 0)]) as channel:
-            call = channel.stream_unary("/dcnr.v1.Data/PutObject", lambda proto: proto.SerializeToString())
-            chunks = [services_pb2.PutChunk(key="k", size=size), services_pb2.PutChunk(data=bytes(came))]
-            with pytest.raises(grpc.aio.AioRpcError, match="announced"):
-                await call(iter(chunks))
+            call = channel.stream_stream(
+                "/dcnr.v1.Data/SendObject",
+                services_pb2.PutChunk.SerializeToString,
+                services_pb2.ObjectProgress.FromString,
+            )
+            chunks = [services_pb2.PutChunk(key="k", size=size, upload="u"), services_pb2.PutChunk(data=bytes(came))]
+            replies = [reply async for reply in call(iter(chunks))]
+            assert "announced" in replies[-1].reason
         assert service.data.objects == {}
 
 

@@ -170,7 +170,7 @@ async def test_where_nobody_listens_there_is_no_second_try(tmp_path: Path) -> No
 async def test_a_pnode_answers_nothing_else(tmp_path: Path, service: str) -> None:
     async with serving(tmp_path) as (guard, _client):
         descriptor = services_pb2.DESCRIPTOR.services_by_name[service]
-        served = {"GetObject", "PutObject", "ReadObject", "SendObject"}
+        served = {"GetObject", "ReadObject", "SendObject"}
         found = set()
         async with grpc.aio.insecure_channel(guard.address) as channel:
             for method in descriptor.methods:

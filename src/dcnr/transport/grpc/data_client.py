@@ -35,7 +35,7 @@ from dcnr.transport.grpc.presigned import fetch
 from dcnr.transport.grpc.progress import TransferProgress
 from dcnr.transport.grpc.transport import decoded
 from dcnr.transport.grpc.uplink import ConnectionWindow, Uplink
-from dcnr.transport.grpc.uploads import OutgoingObject, read, send
+from dcnr.transport.grpc.uploads import OutgoingObject, send
 
 logger = logging.getLogger(__name__)
 _METHODS = {m.name: m for name in ("Data", "Serving") for m in services_pb2.DESCRIPTOR.services_by_name[name].methods}
@@ -82,8 +82,6 @@ class DataClient:
         """By address of a data service whose last presigned URL failed: how long objects are read through the service instead."""
         self._pnodes: set[str] = set()
         """Addresses that are known to be PNodes. A server at any other address must prove that it is an orchestrator."""
-        self._legacy_upload: set[str] = set()
-        """Addresses of older services that lack resumable uploads and only have ``PutObject``."""
 
     async def __aenter__(self) -> DataClient:
         return self
@@ -358,45 +356,22 @@ class DataClient:
         deadline.reschedule(end + size / self._limits.upload_least_bytes_per_s)
 
     async def _send(self, address: str, upload: OutgoingObject, left_s: float) -> None:
-        if address not in self._legacy_upload:
-            slow_s = len(upload.data) / self._limits.upload_least_bytes_per_s
-            rows = upload.data if upload.key.startswith("datasets/") and isinstance(upload.data, bytes) else b""
-            compression = grpc.Compression.Deflate if transport.is_padded(rows) else None
-            async with self._connected(address) as connection:
-                method, timeout_s = _METHODS["SendObject"], left_s + slow_s
-                try:
-                    with connection.channel.call(method, timeout=timeout_s, compression=compression) as call:
-                        await send(call, upload, self._limits, self._pacer, connection.monitor, connection.window)
-                except grpc.aio.AioRpcError as error:
-                    if error.code() is grpc.StatusCode.INTERNAL:
-                        # The status of grpc.aio if the connection breaks during a write.
-                        raise Unreachable(
-                            f"{address}: the connection broke during the upload of {upload.key}"
-                        ) from error
-                    if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                        raise status.from_rpc_error(error, address) from error
-                    self._legacy_upload.add(address)
-                except Unreachable:
-                    self._give_up(address, connection)
-                    raise
-                else:
-                    return
-        await self._put(address, upload.key, upload.token, upload.data, left_s)
-
-    async def _put(self, address: str, key: str, token: str, data: Content, left_s: float) -> None:
-        step = self._limits.object_chunk_bytes
-        async with self._call(address, "PutObject", timeout=left_s) as (_, call):
+        slow_s = len(upload.data) / self._limits.upload_least_bytes_per_s
+        rows = upload.data if upload.key.startswith("datasets/") and isinstance(upload.data, bytes) else b""
+        compression = grpc.Compression.Deflate if transport.is_padded(rows) else None
+        async with self._connected(address) as connection:
+            method, timeout_s = _METHODS["SendObject"], left_s + slow_s
             try:
-                first: dict[str, Any] = {"key": key, "token": token, "size": len(data)}
-                for offset in range(0, len(data) or 1, step):
-                    piece = await read(data, offset, step)
-                    await self._pacer.take(len(piece))
-                    await call.write(services_pb2.PutChunk(data=piece, **({} if offset else first)))
-                await call.done_writing()
-                decoded(await call)
-            except (asyncio.InvalidStateError, grpc.aio.BaseError):
-                # The call ended while we were writing. Awaiting it raises its error.
-                await call
+                with connection.channel.call(method, timeout=timeout_s, compression=compression) as call:
+                    await send(call, upload, self._limits, self._pacer, connection.monitor, connection.window)
+            except grpc.aio.AioRpcError as error:
+                if error.code() is grpc.StatusCode.INTERNAL:
+                    # The status of grpc.aio if the connection breaks during a write.
+                    raise Unreachable(f"{address}: the connection broke during the upload of {upload.key}") from error
+                raise status.from_rpc_error(error, address) from error
+            except Unreachable:
+                self._give_up(address, connection)
+                raise
 
     async def _rows(
         self, address: str, ref: RowsRef, left_s: float, progress: TransferProgress

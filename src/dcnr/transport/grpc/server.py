@@ -7,7 +7,7 @@ import hashlib
 import ipaddress
 import logging
 import socket
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
@@ -21,7 +21,7 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from dcnr.config import LIMITS, Limits
-from dcnr.errors import AddressInUse, DCNRError, Refused, UsageError, WireError
+from dcnr.errors import AddressInUse, DCNRError, Refused, UsageError
 from dcnr.ids import sha256_of
 from dcnr.machine import Instant
 from dcnr.membership.callers import ACCESS, Caller
@@ -530,22 +530,6 @@ def _object_methods(
         elif key.startswith("sessions/") and authorize is not None:
             await authorize(watch(context)(), key)
 
-    async def put_object(_requests: Any, context: Any) -> Any:
-        first = await transport.read(context)
-        if first is transport.EOF or not first.key:
-            raise WireError("an upload must start with its key")
-        await check(context, first.key)
-        if not 0 <= first.size <= limits.object_bytes:
-            raise WireError(f"{first.key}: {first.size} bytes announced, at most {limits.object_bytes} are allowed")
-        async with aclosing(_uploaded(first, context)) as chunks:
-            try:
-                await data.put_object(first.key, first.token, chunks)
-            except DCNRError:
-                await _read_rest(chunks)
-                raise
-            await _read_rest(chunks)
-        return services_pb2.ObjectStored()
-
     async def get_object(request: services_pb2.GetObject, context: Any) -> AsyncIterator[Any]:
         caller = watch(context)
         check_reader(context, request)
@@ -569,32 +553,12 @@ def _object_methods(
 
     receiver = UploadReceiver(data, limits, check, patient=uplink is not None)
     methods: dict[str, Callable[..., Any]] = {
-        "PutObject": put_object,
         "SendObject": receiver.serve,
         "GetObject": get_object,
     }
     if uplink is None:
         return methods
     return methods | {"ReadObject": partial(serve_read, data, limits, uplink, watch, check_reader=check_reader)}
-
-
-async def _uploaded(first: Any, context: Any) -> AsyncGenerator[bytes]:
-    """Yield the bytes of an upload, from its ``first`` message on. Raises :class:`WireError` if their number is not the announced one."""
-    chunk, size = first, 0
-    while chunk is not transport.EOF:
-        size += len(chunk.data)
-        if size > first.size:
-            raise WireError(f"{first.key}: more than the {first.size} bytes announced")
-        yield chunk.data
-        chunk = await transport.read(context)
-    if size != first.size:
-        raise WireError(f"{first.key}: received {size} bytes, {first.size} were announced")
-
-
-async def _read_rest(chunks: AsyncIterator[bytes]) -> None:
-    """Read the rest of an upload. If a call ends while grpc.aio's client writes, the client never sees the status."""
-    async for _ in chunks:
-        pass
 
 
 def _new_pieces(limits: Limits) -> PieceSizer:
