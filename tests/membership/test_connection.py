@@ -36,7 +36,7 @@ class Transfer:
     def __init__(self, bytes_per_s: float, delay_s: float, *, both: bool = False) -> None:
         self.now = 0.0
         self.ways = [Way(bytes_per_s, delay_s), Way(bytes_per_s, delay_s)]
-        self.lines = [ConnectionState(LIMITS, Instant(0.0), peer_acks=True) for _ in self.ways]
+        self.lines = [ConnectionState(LIMITS, Instant(0.0)) for _ in self.ways]
         self.senders = (0, 1) if both else (0,)
         self.arrived = [0, 0]
         self.longest_wait_s = 0.0
@@ -99,7 +99,7 @@ def test_a_full_line_knows_its_speed(bytes_per_s: float, delay_s: float) -> None
 
 @pytest.mark.parametrize(("round_trip_s", "pause_s"), [(0.1, 0.0), (0.001, 0.1)], ids=["far", "busy processor"])
 def test_late_answers_alone_do_not_make_a_line_saturated(round_trip_s: float, pause_s: float) -> None:
-    line, draw = ConnectionState(LIMITS, Instant(0.0), peer_acks=True), random.Random(0)
+    line, draw = ConnectionState(LIMITS, Instant(0.0)), random.Random(0)
     for number in range(500):
         line.sent(Instant(number), 4 << 20)
         line.arrived(Instant(number + round_trip_s + pause_s * draw.random()), (number + 1) * (4 << 20))
@@ -120,7 +120,7 @@ def test_a_line_that_becomes_slower_is_noticed() -> None:
 
 
 def test_little_that_is_sent_does_not_make_a_line_slow() -> None:
-    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    line = ConnectionState(LIMITS, Instant(0.0))
     total = 0
     for number in range(100):
         size = 60_000 if number < 10 else 9_000
@@ -133,7 +133,7 @@ def test_little_that_is_sent_does_not_make_a_line_slow() -> None:
 
 
 def test_a_window_that_shrinks_below_what_nobody_answers_leaves_no_line_waiting() -> None:
-    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    line = ConnectionState(LIMITS, Instant(0.0))
     line.sent(Instant(0.0), 8192)
     line.arrived(Instant(0.001), 8192)
     assert line.window_bytes > 1 << 20
@@ -145,7 +145,7 @@ def test_a_window_that_shrinks_below_what_nobody_answers_leaves_no_line_waiting(
 
 
 def test_a_peer_cannot_acknowledge_more_than_was_sent() -> None:
-    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    line = ConnectionState(LIMITS, Instant(0.0))
     line.sent(Instant(0.0), 10_000)
     line.arrived(Instant(0.1), 1 << 60)
     assert line.window_bytes <= 10 * 10_000 * (0.1 + LIMITS.connection_queue_s) + LIMITS.connection_window_least_bytes
@@ -163,13 +163,12 @@ def given_up_at(line: ConnectionState, since: float) -> float:
     return float("inf")
 
 
-def test_a_silent_peer_is_given_up_and_one_that_never_says_anything_is_not() -> None:
-    assert given_up_at(ConnectionState(LIMITS, Instant(0.0), peer_acks=True), 0.0) < LIMITS.red_after_s + 1
-    assert given_up_at(ConnectionState(LIMITS, Instant(0.0), peer_acks=False), 0.0) == float("inf")
+def test_a_silent_peer_is_given_up() -> None:
+    assert given_up_at(ConnectionState(LIMITS, Instant(0.0)), 0.0) < LIMITS.red_after_s + 1
 
 
 def test_patience_grows_with_the_silences_of_the_line_and_shrinks_again() -> None:
-    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    line = ConnectionState(LIMITS, Instant(0.0))
     now = 0.0
     for _ in range(5):
         for _ in range(8):
@@ -185,13 +184,13 @@ def test_patience_grows_with_the_silences_of_the_line_and_shrinks_again() -> Non
 
 
 def test_a_process_that_was_paused_gives_nobody_up() -> None:
-    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    line = ConnectionState(LIMITS, Instant(0.0))
     line.tick(Instant(0.5))
     assert line.tick(Instant(60.0)) == (True, "")
 
 
 def test_a_message_read_before_the_first_look_after_a_pause_counts_from_when_it_was_read() -> None:
-    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    line = ConnectionState(LIMITS, Instant(0.0))
     line.tick(Instant(0.5))
     line.heard(Instant(60.5))
     assert line.tick(Instant(60.5)) == (True, "")
@@ -199,7 +198,7 @@ def test_a_message_read_before_the_first_look_after_a_pause_counts_from_when_it_
 
 
 def test_a_message_after_a_pause_does_not_make_the_line_seem_slow() -> None:
-    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    line = ConnectionState(LIMITS, Instant(0.0))
     line.tick(Instant(0.5))
     line.heard(Instant(60.5))
     line.tick(Instant(60.5))
@@ -208,7 +207,7 @@ def test_a_message_after_a_pause_does_not_make_the_line_seem_slow() -> None:
 
 
 def test_a_sign_of_life_is_due_where_nothing_else_was_written() -> None:
-    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    line = ConnectionState(LIMITS, Instant(0.0))
     assert line.tick(Instant(0.5))[0]
     line.wrote(Instant(0.6))
     assert not line.tick(Instant(1.0))[0]
@@ -246,7 +245,7 @@ def test_pieces_shrink_when_the_line_becomes_slow() -> None:
 
 
 def test_a_round_trip_is_measured_now_and_then_and_the_shortest_counts() -> None:
-    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    line = ConnectionState(LIMITS, Instant(0.0))
     took_s = iter((0.3, 0.1, 0.2))
     for now in range(35):
         if question := line.next_ping(Instant(now)):
@@ -255,4 +254,3 @@ def test_a_round_trip_is_measured_now_and_then_and_the_shortest_counts() -> None
             if now == 20:
                 assert line.round_trip_s == pytest.approx(0.1)
     assert next(took_s, None) is None, "every ten seconds"
-    assert ConnectionState(LIMITS, Instant(0.0), peer_acks=False).next_ping(Instant(99.0)) == 0

@@ -42,12 +42,10 @@ async def test_messages_arrive_in_order_both_ways() -> None:
         assert [m.sequence for m in a.events.messages()] == [-n for n in range(500)]
 
 
-@pytest.mark.parametrize(("takes_bundles", "writes"), [(True, 2), (False, 100)])
-async def test_messages_that_are_sent_together_cross_together(takes_bundles: bool, writes: int) -> None:
+async def test_messages_that_are_sent_together_cross_together() -> None:
     async with Peer("a") as a, Peer("b") as b:
         await a.linked(b)
         link = a.hub._links[b.id]
-        link._bundles = takes_bundles
         written: list[bytes] = []
         write = link._stream.write
 
@@ -61,7 +59,7 @@ async def test_messages_that_are_sent_together_cross_together(takes_bundles: boo
             a.hub.send(b.id, beat(number))
         await b.events.count("received", 100)
         assert [m.sequence for m in b.events.messages()] == list(range(100))
-        assert len(written) == writes
+        assert len(written) == 2
 
 
 @pytest.mark.parametrize(

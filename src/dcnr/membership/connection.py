@@ -29,11 +29,9 @@ class _Unacked:
 
 
 class ConnectionState:
-    """Send window, bandwidth estimate and liveness at one end of a connection. ``peer_acks``: the peer sends keepalives and acknowledgments.
-    A peer of an older version does neither: it never counts as silent, and the transport limits the bytes in flight."""
+    """Send window, bandwidth estimate and liveness at one end of a connection."""
 
-    def __init__(self, limits: Limits, now: Instant, *, peer_acks: bool) -> None:
-        self.peer_acks = peer_acks
+    def __init__(self, limits: Limits, now: Instant) -> None:
         self.window_bytes = limits.connection_window_least_bytes
         """The send window: most bytes in flight."""
         self.bytes_per_s = 0.0
@@ -74,8 +72,8 @@ class ConnectionState:
         if gap_s > 2 * interval_s:
             # This process was paused, and messages from that time have not been read yet.
             self._pulse.shift(gap_s, now)
-        due = self.peer_acks and now - self._wrote_at > 0.9 * interval_s
-        if self.peer_acks and self._pulse.colour(now, self._limits) is Colour.RED:
+        due = now - self._wrote_at > 0.9 * interval_s
+        if self._pulse.colour(now, self._limits) is Colour.RED:
             return due, f"the peer was silent for {now - self._pulse.heard_at:.1f} s"
         return due, ""
 
@@ -83,7 +81,7 @@ class ConnectionState:
 
     def next_ping(self, now: Instant) -> int:
         """Returns the number of a new ping, which the peer echoes at once; 0 = none is due."""
-        if not self.peer_acks or now - self._pinged_at < self._limits.round_trip_interval_s:
+        if now - self._pinged_at < self._limits.round_trip_interval_s:
             return 0
         self._pinged_at, self._ping = now, self._ping + 1
         return self._ping
@@ -99,15 +97,13 @@ class ConnectionState:
     @property
     def piece_bytes(self) -> int:
         """Size of the chunks in which large messages are sent: small relative to the send window, so that urgent ones do not wait long."""
-        if not self.peer_acks:
-            return self._limits.chunk_bytes
         return min(max(self.window_bytes // 8, self._limits.chunk_least_bytes), self._limits.chunk_bytes)
 
     def has_room(self) -> bool:
         """Whether the window has room for another piece. If not, an acknowledgment makes room."""
         in_flight = self._sent - self._delivered
         # If no acknowledgment is due, the next piece requests one, because the window may have shrunk since the last one.
-        if not self.peer_acks or not self._unacked or in_flight + self.piece_bytes <= self.window_bytes:
+        if not self._unacked or in_flight + self.piece_bytes <= self.window_bytes:
             return True
         self._full_at = self._sent
         return False
@@ -117,7 +113,7 @@ class ConnectionState:
         if self._sent == self._delivered:
             self._delivered_at = now  # The connection was idle, which does not mean that it is slow.
         self._sent += size
-        if not (self.peer_acks and ask):
+        if not ask:
             return False
         asked = self._unacked[-1].end if self._unacked else self._delivered
         if self._sent - asked < self.window_bytes // 8:

@@ -30,7 +30,7 @@ class CallMonitor:
     def __init__(self, channel: Channel, limits: Limits) -> None:
         self.silent = ""
         self._loop = asyncio.get_running_loop()
-        self._state = ConnectionState(limits, self._now(), peer_acks=True)
+        self._state = ConnectionState(limits, self._now())
         self._uploads: list[ConnectionState] = []
         self._channel = channel
         self._calls: list[Any] = []

@@ -168,12 +168,8 @@ class BandwidthLimits:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Handshake:
-    """The features and the resume positions that the handshake of a link has negotiated."""
+    """The resume positions that the handshake of a link has negotiated."""
 
-    alive: bool = False
-    """Whether the peer's version sends keepalives on a link, and understands acknowledgments and split control frames."""
-    bundles: bool = False
-    """Whether the peer accepts several control frames in one message."""
     here: PartialTensor | None = None
     """The tensor that this side had partly received when the previous link broke; the peer was told, and may resume it."""
     there: tuple[Any, int] | None = None
@@ -216,8 +212,7 @@ class Link:
         self.begun = terms.here
         """A partly received tensor, whose transfer may resume on the next link."""
         self._loop = asyncio.get_running_loop()
-        self.state = ConnectionState(limits, Instant(self._loop.time()), peer_acks=terms.alive)
-        self._bundles = terms.bundles
+        self.state = ConnectionState(limits, Instant(self._loop.time()))
         self._pace = pace
         self._allowance = allowance
         self._stream = stream
@@ -318,14 +313,14 @@ class Link:
         return min(self.state.piece_bytes, self._pace.up.piece_bytes)
 
     def _passes_whole(self, frame: bytes) -> bool:
-        """Whether a control frame is sent unsplit: it is small enough not to block others, or the peer does not support pieces."""
-        return not self.state.peer_acks or (self._control_offset == 0 and len(frame) <= self.state.piece_bytes)
+        """Whether a control frame is sent unsplit: it is small enough not to block others."""
+        return self._control_offset == 0 and len(frame) <= self.state.piece_bytes
 
     def _next_whole(self) -> bytes:
         """Pop the next control frame, bundled with those behind it as long as they fit into one piece."""
         frames = [self._control.popleft()]
         size = len(frames[0])
-        while self._bundles and self._control and len(frames) < BUNDLED_MOST:
+        while self._control and len(frames) < BUNDLED_MOST:
             size += len(self._control[0])
             if size > self.state.piece_bytes:
                 break
@@ -508,7 +503,7 @@ class Link:
         if self._events.check_frame(self.remote.peer, frame) is not None:
             # The state machine answers from the header (handle 0): stale, duplicate, no ticket yet, or refused.
             self._events.received(self.remote.peer, self.remote.incarnation, frame)
-            if self.state.peer_acks and not chunk.last:
+            if not chunk.last:
                 self._unwanted = chunk.frame
                 self._keepalive_due = True
                 self._wake.set()

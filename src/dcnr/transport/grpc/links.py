@@ -372,7 +372,7 @@ class LinkHub:
             nonce=nonce,
             expected=peer,
             previous=self._previous.get(peer, ""),
-            says_alive=True,
+            says_alive=True,  # Only peers of 0.6.0 read these two flags.
             takes_bundles=True,
             begun=None if begun is None else to_proto(begun.frame),
             begun_bytes=0 if begun is None else begun.offset,
@@ -479,7 +479,7 @@ def _parse_hello(data: bytes) -> link_pb2.Hello:
 
 def _handshake(hello: link_pb2.Hello, here: PartialTensor | None) -> Handshake:
     there = (hello.begun, hello.begun_bytes) if hello.HasField("begun") else None
-    return Handshake(alive=hello.says_alive, bundles=hello.takes_bundles, here=here, there=there)
+    return Handshake(here=here, there=there)
 
 
 async def _handshake_error(call: Any) -> DCNRError:

@@ -23,7 +23,7 @@ class Uplink:
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self.state = ConnectionState(limits, Instant(0.0), peer_acks=True)
+        self.state = ConnectionState(limits, Instant(0.0))
         self._before = self.state
         """Estimate of the uplink's speed from before the last idle pause, or an earlier one that was measured at saturation."""
         self._in_flight: Counter[ConnectionWindow] = Counter()
@@ -42,7 +42,7 @@ class Uplink:
         """Restart measuring the uplink's speed after an idle pause, because the receivers may be others. Call it before sizing a piece."""
         if not self._in_flight and _now() - self._used_at > self._limits.uplink_pause_s:
             self._before, self._arrived, self._used_at = self.measured, 0, _now()
-            self.state = ConnectionState(self._limits, _now(), peer_acks=True)
+            self.state = ConnectionState(self._limits, _now())
 
     async def begin(self, window: ConnectionWindow, size: int, *, last: bool) -> None:
         """Wait until the shared window has room, and count ``size`` bytes of a connection as in flight."""
@@ -79,7 +79,7 @@ class ConnectionWindow:
     """The send window of all transfers on one connection, whose speed it remembers. ``uplink``: the window shared with other connections."""
 
     def __init__(self, limits: Limits, uplink: Uplink | None = None) -> None:
-        self._state = ConnectionState(limits, _now(), peer_acks=True)
+        self._state = ConnectionState(limits, _now())
         self._most_bytes = limits.object_chunk_bytes
         self._uplink = uplink
         self._arrived = 0

@@ -57,7 +57,7 @@ async def send(
     """Upload the part of an object that the receiver lacks, and end ``call``. ``monitor`` and ``window`` are those of its connection.
     Raises the receiver's error, :class:`Unreachable` if it is silent, grpc's own errors, and those of reading the object."""
     loop = asyncio.get_running_loop()
-    state = ConnectionState(limits, Instant(loop.time()), peer_acks=True)
+    state = ConnectionState(limits, Instant(loop.time()))
     begun = asyncio.Event()
     sent = arrived = 0  # Bytes that the receiver will have and has, those from before this call included.
     silent = ""
