@@ -87,15 +87,6 @@ async def test_only_the_granted_shard_is_stored(receiver: Receiver) -> None:
         await receiver.store.get_object(object_key(SHARDS, hash_of(shard)), granted)
 
 
-async def test_an_older_sender_can_upload_what_the_owner_has_announced(receiver: Receiver) -> None:
-    shard = os.urandom(SIZE)
-    receiver.store.admit(SHARDS, TOKEN, ["not a grant", receiver.grant(shard)])
-    await receiver.put(shard, TOKEN)
-    with pytest.raises(Refused, match="has ordered no upload"):
-        await receiver.put(os.urandom(SIZE), TOKEN)
-    assert len(receiver.files()) == 1
-
-
 @pytest.mark.parametrize(("objects", "size_bytes"), [(2, 9 * SIZE), (9, 2 * SIZE)])
 async def test_a_host_stores_no_more_states_than_it_has(receiver: Receiver, objects: int, size_bytes: int) -> None:
     token = receiver.grant(b"", session=SESSION, sha256="", objects=objects, size_bytes=size_bytes)

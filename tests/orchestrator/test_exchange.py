@@ -47,7 +47,7 @@ class Network:
         self.sent, self.received = Counter(), Counter()
         self.timers, self.voided, self.cut = [], [], []
         self.stores, self.has_relay = None, False
-        self.full, self.old = set(), set()
+        self.full = set()
         self.hidden = set()
         """Those behind routers."""
         self.fails = lambda source, target: False
@@ -71,10 +71,7 @@ class Network:
         return peer in self.full
 
     def grant(self, sender, step, what, to):
-        return "" if to in self.old else f"{what.sha256} to {to}"
-
-    def presents_grants(self, sender):
-        return sender not in self.old
+        return f"{what.sha256} to {to}"
 
     def void(self, microbatches):
         self.voided.append(microbatches)
@@ -189,14 +186,11 @@ def test_senders_are_not_blamed_for_reducers_without_room() -> None:
     assert network.cut == []
 
 
-def test_a_receiver_is_told_the_grants_of_older_senders_only() -> None:
+def test_an_order_to_send_carries_its_grant() -> None:
     network, shard = Network(3), named()
-    network.old = {"p2"}
-    for sender, to in (("p0", "p1"), ("p0", "p2"), ("p2", "p0")):
-        network.orders.send(sender, 1, shard, to, print)
+    network.orders.send("p0", 1, shard, "p1", print)
     messages = dict(network.orders.messages(SESSION, EPOCH))
-    assert [order.grant for order in messages["p0"].send] == [f"{shard.sha256} to p1", ""]
-    assert {peer: each.grants for peer, each in messages.items()} == {"p0": (f"{shard.sha256} to p0",), "p2": ()}
+    assert [order.grant for order in messages["p0"].send] == [f"{shard.sha256} to p1"]
 
 
 @pytest.mark.parametrize("seed", range(60))

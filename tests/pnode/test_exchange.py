@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from dcnr.flow import Flows
-from dcnr.ids import Epoch, Incarnation, PeerId, SessionId, Sha256, shared
-from dcnr.machine import Admit, Effect, Upload, Uploaded
+from dcnr.ids import Epoch, Incarnation, PeerId, SessionId, Sha256
+from dcnr.machine import Effect, Upload, Uploaded
 from dcnr.pnode.data_parallel.exchange import ShardExchange
 from dcnr.pnode.jobs import Ids
 from dcnr.protocol import messages as m
@@ -69,9 +69,3 @@ def test_uploads_carry_their_grant_or_the_token_of_an_older_owner() -> None:
         sender = Sender()
         sender.order("a", grant)
         assert [upload.token for upload in sender.running()] == [token]
-
-
-def test_a_receiver_admits_the_grants_of_older_senders() -> None:
-    sender = Sender()
-    sender.order("a", grants=("granted",))
-    assert Admit(session=shared(SESSION), token="of the session", grants=("granted",)) in sender.out

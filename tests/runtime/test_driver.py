@@ -599,7 +599,7 @@ def test_objects_kept_for_others_are_found_at_home_and_discarded_alone(tmp_path:
     common: dict[str, Any] = {"id": 1, "peer": PeerId("o"), "session": SESSION, "token": "t"}
     ended = Kept, Uploaded, Downloaded, TransferFailed
     admitted: list[tuple[SessionId, str]] = []
-    world.ports["admit"] = lambda session, token, grants: admitted.append((session, token))
+    world.ports["admit"] = lambda session, token: admitted.append((session, token))
 
     async def drive(world: World) -> None:
         keep = Keep(id=1, session=SESSION, handle=world.table.put(bytearray(own)))

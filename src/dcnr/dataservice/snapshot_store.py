@@ -7,7 +7,7 @@ import asyncio
 import hashlib
 import re
 import secrets
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import ExitStack, suppress
 from typing import Any
 from weakref import WeakValueDictionary
@@ -45,9 +45,9 @@ class SnapshotStore:
         self._running: dict[tuple[Grant, Sha256], asyncio.Timeout] = {}
         """The uploads with a grant that are running or waiting, each with the timeout by which it can be aborted."""
 
-    def admit(self, session: SessionId, token: str, grants: Iterable[str] = ()) -> None:
+    def admit(self, session: SessionId, token: str) -> None:
         """Performs :class:`~dcnr.machine.Admit`."""
-        self._access.admit(session, token, grants)
+        self._access.admit(session, token)
         self._abort_obsolete()
 
     def _abort_obsolete(self, replaced: tuple[Grant, Sha256] | None = None) -> None:

@@ -203,8 +203,6 @@ class Admit(Effect):
 
     session: SessionId
     token: str
-    grants: tuple[str, ...] = ()
-    """Upload grants that apply to senders who only present ``token``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

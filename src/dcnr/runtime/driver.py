@@ -57,8 +57,8 @@ class Ports:
     get_piece: PieceReader | None = None
     return_memory: Callable[[], None] | None = None
     """Callback that returns freed memory to the operating system when a session has ended here."""
-    admit: Callable[[SessionId, str, tuple[str, ...]], None] | None = None
-    """Callback (session, token, grants) that performs :class:`~dcnr.machine.Admit`."""
+    admit: Callable[[SessionId, str], None] | None = None
+    """Callback (session, token) that performs :class:`~dcnr.machine.Admit`."""
     servings: InferenceService | None = None
     register: Callable[[str], Awaitable[Registered]] | None = None
     """Function that registers this PNode at the orchestrator with the given address (the RPC ``Membership.Register``)."""
@@ -309,9 +309,9 @@ class Driver:
                 self._start(self._transfers.scan(), effect)
             case e.Evict(objects=objects):
                 self._start(self._transfers.evict(objects), effect)
-            case e.Admit(session=session, token=token, grants=grants):
+            case e.Admit(session=session, token=token):
                 assert ports.admit is not None
-                ports.admit(session, token, grants)
+                ports.admit(session, token)
                 self._transfers.retainer.flush()  # The others may ask for tensors.
             case e.Serve():
                 assert ports.transfer is not None

@@ -7,8 +7,6 @@ host's states in a peer snapshot. It is signed with the secret that the receiver
 from __future__ import annotations
 
 import hmac
-from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import astuple, dataclass, field
 
 from dcnr.errors import Refused
@@ -74,8 +72,6 @@ class _Admitted:
     """The highest (instance, step) of the session's grants so far."""
     used: dict[Grant, dict[Sha256, int]] = field(default_factory=dict)
     """For each valid grant that was presented, the bytes that have arrived of each object."""
-    announced: dict[Sha256, Grant] = field(default_factory=dict)
-    """Grants that the owner has sent here, because their senders are too old to present them."""
     expired: list[Sha256] = field(default_factory=list)
 
 
@@ -86,17 +82,13 @@ class AccessControl:
         self._secret = secret
         self.sessions: dict[SessionId, _Admitted] = {}
 
-    def admit(self, session: SessionId, token: str, grants: Iterable[str] = ()) -> None:
+    def admit(self, session: SessionId, token: str) -> None:
         """Performs :class:`~dcnr.machine.Admit`. The previous token stays valid, for use after a takeover."""
         if not token:
             self.sessions.pop(session, None)
             return
         admitted = self.sessions.setdefault(session, _Admitted())
         admitted.tokens = (*(known for known in admitted.tokens if known != token), token)[-_TOKENS:]
-        for each in grants:
-            with suppress(Refused):  # It is for an earlier process of this PNode.
-                grant = Grant.of(each, self._secret)
-                admitted.announced[grant.sha256] = grant
 
     def may_read(self, session: SessionId, token: str) -> bool:
         known = self.sessions[session].tokens if session in self.sessions else ()
@@ -111,8 +103,6 @@ class AccessControl:
             raise Refused(f"the token is not valid for states of session {session} here")
         elif not token.partition("|")[0].endswith(READ_ONLY):
             return None
-        elif sha256 in admitted.announced:
-            grant = admitted.announced[sha256]
         else:
             raise Refused(f"the owner of session {session} has ordered no upload of {sha256[:12]} to this PNode")
         if grant.session != session or grant.sha256 not in ("", sha256):
@@ -150,7 +140,6 @@ class AccessControl:
     def _expire(admitted: _Admitted) -> None:
         before = [grant.sha256 for grant in admitted.used if grant.sha256]
         admitted.used = {grant: sizes for grant, sizes in admitted.used.items() if _is_current(grant, admitted)}
-        admitted.announced = {key: grant for key, grant in admitted.announced.items() if _is_current(grant, admitted)}
         valid = {grant.sha256 for grant in admitted.used}
         admitted.expired += (sha256 for sha256 in before if sha256 not in valid)
 

@@ -181,8 +181,8 @@ class Driver(Timeline):
                 self._delete(process, folders, session, lambda sha256: sha256 in objects)
             case e.ScanHome():
                 self.after(1, lambda: self.deliver(process, _scanned(process)), process)
-            case e.Admit(session=session, token=token, grants=grants):
-                process.access.admit(session, token, grants)
+            case e.Admit(session=session, token=token):
+                process.access.admit(session, token)
             case _ if isinstance(effect, e.StoreRequest):
                 self._store_effects.perform(process, effect)
             case e.StoreDelete(keys=keys):

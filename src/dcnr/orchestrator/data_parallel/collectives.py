@@ -78,10 +78,6 @@ class Collectives:
         )
         return grant.token(secret) if secret else ""
 
-    def presents_grants(self, sender: PeerId) -> bool:
-        node = self._session.effects.nodes.get(sender)
-        return node is not None and bool(node.secret)
-
     def updaters(self) -> Sequence[PeerId]:
         return self._session.state.updaters
 

@@ -46,7 +46,6 @@ class _OpenOrders:
     ended: dict[int, OnEnded] = field(default_factory=dict)
     until: dict[int, Instant] = field(default_factory=dict)
     unused: list[Sha256] = field(default_factory=list)
-    grants: list[str] = field(default_factory=list)
 
     def pop(self, number: int) -> OnEnded | None:
         for orders in (self.send, self.get, self.add, self.compare, self.until):
@@ -59,9 +58,6 @@ class ShardGrants(Protocol):
 
     def grant(self, sender: PeerId, step: int, what: m.Slice, to: PeerId) -> str:
         """Returns the grant for one shard; '' = the receiver is too old to check any."""
-
-    def presents_grants(self, sender: PeerId) -> bool:
-        """Whether a PNode presents the grants of its orders. Otherwise the receiver must be told of them."""
 
 
 class TransferOrders:
@@ -89,8 +85,6 @@ class TransferOrders:
     def send(self, peer: PeerId, step: int, what: m.Slice, to: PeerId, ended: OnEnded) -> OrderId:
         self._deleted.get(to, {}).pop(what.sha256, None)
         grant = self._grants.grant(peer, step, what, to)
-        if grant and not self._grants.presents_grants(peer):
-            self._of(to).grants.append(grant)
         orders_of, order = self._new(peer, ended, self._patience.send_s)
         orders_of.send[order.number] = m.Transfer(
             number=order.number, step=step, object=what, peer=self._neighbour(to), grant=grant
@@ -183,13 +177,12 @@ class TransferOrders:
                     add=tuple(orders_of.add.values()),
                     compare=tuple(orders_of.compare.values()),
                     unused=tuple(orders_of.unused),
-                    grants=tuple(orders_of.grants),
                 ),
             )
             if orders_of.unused:
                 now = self._now()
                 recent = {sha256: until for sha256, until in self._deleted.get(peer, {}).items() if until > now}
                 self._deleted[peer] = recent | dict.fromkeys(orders_of.unused, Instant(now + self._patience.add_s))
-            orders_of.unused, orders_of.grants = [], []
+            orders_of.unused = []
             if not orders_of.ended:
                 del self._open[peer]

@@ -64,8 +64,6 @@ class ShardExchange:
         if message.number <= self._number:
             return
         self._number = message.number
-        if message.grants:
-            self._out.append(Admit(session=self._shared, token=self._contributor.ticket.token, grants=message.grants))
         orders: tuple[m.Transfer | m.Addition | m.Comparison, ...] = (
             *message.send,
             *message.get,
