@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from dataclasses import replace
 
 from dcnr.config import Limits
@@ -129,29 +128,3 @@ class Barrier:
         return m.StoreChanges(
             position=feed.position, keys=keys or (), complete=keys is not None, other_writes=changes.other_writes
         )
-
-    # --- older standbys, which list the store when a report's reply asks for it -----------------------------
-
-    def wanted_of(self, peer: PeerId, *, beside: bool) -> tuple[str, ...]:
-        """Returns the ids of the confirmations that an older standby owes. It gives all of a reply together, so weights are not asked for
-        beside decisions, nor ``beside`` other confirmations."""
-        if not any(state.peer == peer for state in self.holders()):
-            return ()
-        for name, feed in self._changes.feeds.items():
-            if self._positions[name].get(peer, -1) >= feed.position or (beside and name == CURRENT):
-                continue
-            if name == DECISIONS:
-                self._sent_at.setdefault(peer, asyncio.get_running_loop().time())
-            return self._ids(name, feed.position)
-        return ()
-
-    def given(self, peer: PeerId, ids: Sequence[str]) -> None:
-        """Takes an older standby's confirmations."""
-        numbers = [id.rpartition("@")[2] for id in ids]
-        for position in map(int, filter(str.isdecimal, numbers)):
-            for name in PARTS:
-                if set(self._ids(name, position)) <= set(ids):
-                    self._confirm(peer, name, position)
-
-    def _ids(self, feed: str, position: int) -> tuple[str, ...]:
-        return tuple(f"{part}/{self._changes.epoch}@{position}" for part in PARTS[feed])

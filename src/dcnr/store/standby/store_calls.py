@@ -115,14 +115,12 @@ class WithStandbys:
         self.standbys.hold(peer, message.copying)
         self.standbys.publish()
         self._barrier.heard(peer)
-        self._barrier.given(peer, message.confirmed)
         for id in filter(self._wanted.__contains__, message.confirmed):
             self._wanted[id].add(peer)
             self.changes.notify()
 
         def wanted() -> tuple[str, ...]:
-            asked = tuple(id for id, given in self._wanted.items() if peer not in given)
-            return asked if message.follows_changes else asked + self._barrier.wanted_of(peer, beside=bool(asked))
+            return tuple(id for id, given in self._wanted.items() if peer not in given)
 
         await self.changes.until(lambda: not message.wait or bool(wanted()), self.limits.standby_report_s)
         await self._probe()
