@@ -128,10 +128,9 @@ def test_a_plan_warns_of_adamw_from_random_weights(tmp_path):
     assert "AdamW" not in shown("--links", "home", "--optimizer", "muon")
 
 
-def laptop(number, *addresses, older=False, **changed):
+def laptop(number, *addresses, **changed):
     pnode = replace(node(f"laptop-{number}"), memory_free_bytes=1 << 32, **changed)
-    features = tuple(name for name in FEATURES if not (older and name == HOME_LINKS))
-    offers = {"node_types": offered(), "features": features, "contributing_class": "k", "memory_bytes": 1 << 32}
+    offers = {"node_types": offered(), "features": tuple(FEATURES), "contributing_class": "k", "memory_bytes": 1 << 32}
     addresses = addresses or (f"near/203.0.113.{number}/192.168.0.2:1", f"relay/server/laptop-{number}")
     return replace(
         pnode,
@@ -157,10 +156,10 @@ def test_unmeasured_links_outside_a_lan_count_as_home_links():
     ) == [9e6, 1e5, home, 5e7]
 
 
-def test_a_new_session_gets_the_advice_or_hears_who_is_left_out():
+def test_a_new_session_gets_the_advice():
     net, manifest = MagicMock(), chat_dataset([128] * 300)[0]
     net.network.return_value, net.dataset.return_value = ("", MODEL), ("", manifest.to_bytes())
-    net.named_release.return_value.release.rewrites, net.status.return_value.features = (), tuple(FEATURES)
+    net.named_release.return_value.release.rewrites = ()
 
     def remark(nodes, links="fast"):
         chosen = Hyperparameters(lora=LoRA(base_precision="int8"), links=links)
@@ -178,14 +177,12 @@ def test_a_new_session_gets_the_advice_or_hears_who_is_left_out():
     at_home = [laptop(number) for number in range(8)]
     assert remark(at_home).startswith("steps would be about")
     assert re.search("with --links home, .* a lower rank, .* `dcnr session stop ", remark(at_home))
-    assert ", without 1 older PNode" in remark([*at_home, laptop(8, older=True)])
-    assert "leaves out 1 older PNode" in remark([*at_home, laptop(8, older=True)], "home")
     in_lan = [laptop(number, f"10.0.0.{number}:1") for number in range(8)]
     assert remark(at_home, "home") == remark(in_lan) == ""
     assert "only pays with several PNodes on slow uplinks" in remark(in_lan, "home")
 
 
-def test_organizers_get_both_times_unless_the_only_trusted_pnode_is_too_old():
+def test_organizers_get_both_times():
     client = AsyncMock()
     client.network.return_value = "", MODEL
 
@@ -194,12 +191,10 @@ def test_organizers_get_both_times_unless_the_only_trusted_pnode_is_too_old():
         return asyncio.run(community_training.forecast(client, "current", 300, 250.0))
 
     others = [laptop(number, untrusted=True, person="ben") for number in range(1, 8)]
-    offer = forecast(laptop(0), *others, laptop(8, older=True, untrusted=True, person="ben"))
+    offer = forecast(laptop(0), *others)
     assert offer["home_links"]["total_s"] < offer["expected_s"] / 1.25
-    assert (offer["home_links"]["pays"], offer["home_links"]["left_out"]) == (True, 1)
+    assert (offer["home_links"]["pays"], offer["home_links"]["left_out"]) == (True, 0)
     continued = forecast(laptop(0), *others, rewrites=(LoRA().rewrite,))
     assert (offer["home_links"]["lowers_rank"], continued["home_links"]["lowers_rank"]) == (True, False)
     assert continued["home_links"]["total_s"] > offer["home_links"]["total_s"]
     assert not forecast(laptop(0))["home_links"]["pays"]
-    refused = forecast(laptop(0, older=True), *others)
-    assert (refused["expected_s"], refused["home_links"]) == (continued["expected_s"], None)

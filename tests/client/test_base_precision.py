@@ -1,7 +1,6 @@
 """The client's choice of LoRA's base precision."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
@@ -10,30 +9,28 @@ from dcnr.errors import UsageError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import LoRA
-from dcnr.training.recipe import FEATURES, Optimizer, Recipe
+from dcnr.training.recipe import Optimizer, Recipe
 from tests.orchestrator.test_int8_base import MODEL, new, old
 
 RECIPE = Recipe(steps=1, gradient_bits=8, lora=LoRA(4))
-CURRENT, OLDER = SimpleNamespace(features=tuple(FEATURES)), SimpleNamespace(features=())
 HALF = analyse(replace(MODEL.definition, precision="bf16"))
 WIDE_HEAD = analyse(templates.gpt(layers=1, dim=4098, heads=1, vocab=8, context=4).definition())
 
 
 @pytest.mark.parametrize(
-    ("exact", "model", "status", "nodes", "said"),
+    ("exact", "model", "nodes", "said"),
     [
-        ("best", MODEL, CURRENT, [new("a"), new("b"), old("c")], "int8, because"),
-        ("best", MODEL, None, [], "int8, because"),
-        ("mixed", MODEL, CURRENT, [new("a")], "float32, because a mixed session"),
-        ("portable", MODEL, CURRENT, [new("a")], "float32, because a portable session"),
-        ("best", HALF, CURRENT, [new("a")], "float32, because VNode"),
-        ("best", WIDE_HEAD, CURRENT, [new("a")], "float32, because VNode"),
-        ("best", MODEL, OLDER, [new("a")], "float32, because the orchestrator is too old"),
-        ("best", MODEL, CURRENT, [new("a"), old("b"), old("c")], "float32, because 2 older PNodes"),
+        ("best", MODEL, [new("a"), new("b"), old("c")], "int8, because"),
+        ("best", MODEL, [], "int8, because"),
+        ("mixed", MODEL, [new("a")], "float32, because a mixed session"),
+        ("portable", MODEL, [new("a")], "float32, because a portable session"),
+        ("best", HALF, [new("a")], "float32, because VNode"),
+        ("best", WIDE_HEAD, [new("a")], "float32, because VNode"),
+        ("best", MODEL, [new("a"), old("b"), old("c")], "float32, because 2 older PNodes"),
     ],
 )
-def test_the_choice_and_its_reason(exact, model, status, nodes, said):
-    lora, why = with_base_precision(replace(RECIPE, exact=exact), model, status, nodes)
+def test_the_choice_and_its_reason(exact, model, nodes, said):
+    lora, why = with_base_precision(replace(RECIPE, exact=exact), model, nodes)
     assert why.startswith(said)
     assert lora == LoRA(4, base_precision=said.partition(",")[0])
 
@@ -46,8 +43,7 @@ def test_muon_in_bfloat16_keeps_the_float32_base():
 @pytest.mark.parametrize("lora", [None, LoRA(base_precision="int8"), LoRA(base_precision="float32")])
 def test_the_choice_of_the_user_stays(lora):
     recipe = replace(RECIPE, lora=lora)
-    for status in (CURRENT, OLDER):
-        assert with_base_precision(recipe, MODEL, status, [old("a")]) == (lora, "")
+    assert with_base_precision(recipe, MODEL, [old("a")]) == (lora, "")
 
 
 def test_float32_is_stored_as_before_there_was_a_choice():

@@ -394,5 +394,5 @@ def _facts(on_hub: OnHub, left: int, definition: Definition, net: Client) -> dic
         "parameters": analyse(definition).shown_parameters(number),
         "license": on_hub.licence or "not known: see its page",
         "download": download if left else f"nothing: all {size(cached)} are in the cache",
-        **fitting(definition, net.nodes(), net.status()),
+        **fitting(definition, net.nodes()),
     }

@@ -12,7 +12,6 @@ from dcnr.cli.charter import write_new
 from dcnr.cli.identity import open_identity
 from dcnr.cli.show.charter import print_changes, say_next
 from dcnr.cli.show.output import warn
-from dcnr.errors import Refused
 from dcnr.membership.invite import SECRET_CHARACTERS, copy_seed
 
 if TYPE_CHECKING:
@@ -43,16 +42,8 @@ class CopyGrant:
         self._draft = draft
 
     def invite(self, valid_s: float) -> InviteCreated:
-        """Stores the invite. Raises :class:`Refused` if the orchestrator is too old for it."""
-        try:
-            return self._net.invite_copy(valid_s, self._join_key, self._secret, self.standby)
-        except Refused as error:
-            if error.reason_code != "other_version":
-                raise
-            raise Refused(
-                "the orchestrator is too old for --copy, so nothing was changed: upgrade it, or run `dcnr standby INVITE` on the "
-                "other machine"
-            ) from error
+        """Stores the invite."""
+        return self._net.invite_copy(valid_s, self._join_key, self._secret, self.standby)
 
     def propose(self) -> None:
         """Publishes the charter version, or writes it to a file if it needs more signatures."""

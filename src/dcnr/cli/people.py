@@ -30,7 +30,7 @@ from dcnr.cli.show.output import (
 )
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.standby import block
-from dcnr.errors import NotInThisVersion, UsageError
+from dcnr.errors import UsageError
 from dcnr.gateway.links import JOIN, join_links, personal_links
 from dcnr.membership.reachability import is_private
 from dcnr.people.directory import PEOPLE_MOST, key_sha256, no_key
@@ -286,8 +286,6 @@ def revoke_link(
         print_result(json, {"revoked": id, "removed": removed}, f"link {id} is revoked")
         if removed:
             warn(f"Removed, with their submissions that were not approved: {', '.join(removed)}")
-        if unconfirmed and any(person.unconfirmed for person in staying.values()):
-            raise NotInThisVersion("the orchestrator is too old for --unconfirmed: use `dcnr people remove NAME`")
         if staying and people:
             warn(
                 f"Organizers stay, because only a producer removes them: {', '.join(person.name for person in staying.values())}"

@@ -32,7 +32,7 @@ from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NoCapacity, UsageError
 from dcnr.model.lora import implied_lora
 from dcnr.training.options import DATA, FINE_TUNING, LENGTH, OPTIMIZER, PARALLELISM
-from dcnr.training.recipe import DELAY_FROM_SCRATCH, HOME_LINKS, NOT_REPEATABLE
+from dcnr.training.recipe import DELAY_FROM_SCRATCH, NOT_REPEATABLE
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -98,7 +98,7 @@ def plan(
     Also shows the bytes that a step sends between pipeline stages, and whether data-parallel training would be faster. With --lora,
     --parallel data, --steps or --epochs: the time, memory and disk space of the whole session, and the machines that it can occupy.
     """
-    from dcnr.client.base_precision import check_orchestrator, with_base_precision
+    from dcnr.client.base_precision import with_base_precision
     from dcnr.membership.names import Names
     from dcnr.planning.audience import left_out, planned_standing
     from dcnr.planning.candidates import read_pnodes, readers, unfit_reason, usable
@@ -125,7 +125,7 @@ def plan(
     # Report mistakes in options before a missing network.
     replace(chosen, steps=1, epochs=None, redundancy=redundancy).recipe()
     candidates = None if pnodes is None else read_pnodes(pnodes)
-    names, status, infos, barred = Names(), None, [], ""
+    names, infos, barred = Names(), [], ""
     with ExitStack() as opened:
 
         @cache
@@ -140,7 +140,7 @@ def plan(
         if candidates is None:
             if redundancy > 1:
                 connect().charters()  # Networks without a community refuse this, and such sessions.
-            status, infos = connect().status(), [info for info in connect().nodes() if not unfit_reason(info)]
+            infos = [info for info in connect().nodes() if not unfit_reason(info)]
             candidates, names = tuple(usable(infos)), Names(infos, ids=Verbose.on)
         with progress_bar() as progress:
             measured = planned_data(source, chosen, connect, progress)
@@ -151,17 +151,14 @@ def plan(
                 raise NoCapacity(f"no PNode may take part in the session: {barred}")
             candidates = tuple(usable(infos))
     recipe = replace(planned_recipe(chosen, measured), redundancy=redundancy)
-    if status is not None:
-        check_orchestrator(status, recipe)
-    adapters, why = with_base_precision(recipe, source.written, status, infos)
+    adapters, why = with_base_precision(recipe, source.written, infos)
     chosen = replace(chosen, lora=adapters)
     if infos and replace(recipe, lora=adapters).int8_base:
         candidates = tuple(usable(infos, source.written.id))
     planned = plan_training(source, measured, chosen, candidates, twins=redundancy > 1)
     recipe, run, serving = planned.recipe, planned.problem.network, planned.inference_bytes
     more: dict[str, Any] = {"inference_bytes": serving, "mixed_speedup": planned.mixed_speedup or None}
-    is_possible = not chosen.against_home_links and (status is None or HOME_LINKS in status.features)
-    home = home_links_forecast(planned, from_scratch=source.release is None) if is_possible else None
+    home = None if chosen.against_home_links else home_links_forecast(planned, from_scratch=source.release is None)
     more["home_links"] = home and asdict(home)
     weights = "its GGUF weights" if run.gguf else "int8 weights"
     remarks = {"inference": f"with {weights} {inference_fit(serving, candidates, '')}"} if serving else {}

@@ -1,30 +1,19 @@
-"""Fits a new session to the versions in a network. LoRA's base precision is the one default that depends on them, and the recipe records it."""
+"""Fits a new session to the PNodes of a network. LoRA's base precision is the one default that depends on them, and the recipe records it."""
 
 from __future__ import annotations
 
 import socket
 from collections.abc import Iterable
 
-from dcnr.errors import NotInThisVersion
 from dcnr.installation import FLOAT_TRAINING, torch_missing
 from dcnr.model.int8_base import why_no_int8_base
 from dcnr.model.lora import FLOAT32, INT8, LoRA
 from dcnr.model.network import Network
 from dcnr.orchestrator.placement.older_pnodes import why_older_pnodes_are_needed
 from dcnr.platform.machine_name import alias
-from dcnr.protocol.messages import NodeInfo, Status
+from dcnr.protocol.messages import NodeInfo
 from dcnr.session.light_pnodes import is_light
-from dcnr.training.recipe import HOME_LINKS, LORA_INT8, MIXED, PORTABLE, Recipe
-
-_OLDER_ORCHESTRATOR = "the orchestrator is too old for int8"
-
-
-def check_orchestrator(status: Status, recipe: Recipe) -> None:
-    """Raises :class:`NotInThisVersion` if the orchestrator with this status cannot read the recipe."""
-    if recipe.int8_base and LORA_INT8 not in status.features:
-        raise NotInThisVersion(f"base_precision: {_OLDER_ORCHESTRATOR}. Upgrade it, or choose float32")
-    if recipe.needs_home_links and HOME_LINKS not in status.features:
-        raise NotInThisVersion("the orchestrator is too old for links home: upgrade it")
+from dcnr.training.recipe import MIXED, PORTABLE, Recipe
 
 
 def check_own_pnodes(nodes: Iterable[NodeInfo]) -> None:
@@ -34,12 +23,10 @@ def check_own_pnodes(nodes: Iterable[NodeInfo]) -> None:
         raise torch_missing(FLOAT_TRAINING)
 
 
-def with_base_precision(
-    recipe: Recipe, written: Network, status: Status | None = None, nodes: Iterable[NodeInfo] = ()
-) -> tuple[LoRA | None, str]:
+def with_base_precision(recipe: Recipe, written: Network, nodes: Iterable[NodeInfo] = ()) -> tuple[LoRA | None, str]:
     """Returns the recipe's LoRA with a base precision, and a line that says which and why; '' = the user has chosen it, or there is no LoRA.
 
-    ``status`` and ``nodes`` describe the network; without them, all its processes are of this version.
+    ``nodes`` are the network's PNodes; without them, all are assumed to have the native kernels.
     """
     if recipe.lora is None or recipe.lora.base_precision is not None:
         return recipe.lora, ""
@@ -47,8 +34,6 @@ def with_base_precision(
         reason = f"a {recipe.exact} session computes with torch"
     elif (recipe.optimizer.kind, recipe.optimizer.muon_dtype) == ("muon", "bfloat16"):
         reason = "muon_dtype is bfloat16"
-    elif status is not None and LORA_INT8 not in status.features:
-        reason = _OLDER_ORCHESTRATOR
     else:
         reason = why_no_int8_base(written) or why_older_pnodes_are_needed(written, recipe, nodes)
     precision = FLOAT32 if reason else INT8

@@ -41,7 +41,6 @@ from dcnr.session.record import check_name
 from dcnr.training.chat import Example
 from dcnr.training.columns import Choice, Wanted
 from dcnr.training.dataset import Manifest
-from dcnr.training.hyperparameters import HOME
 from dcnr.training.recipe import DELAY_FROM_SCRATCH, Recipe
 
 if TYPE_CHECKING:
@@ -224,7 +223,7 @@ class AsyncClient(PeopleRequests):
 
         Raises :class:`UsageError` for an invalid recipe, :class:`InvalidNetwork`, :class:`InvalidData`.
         """
-        from dcnr.client.base_precision import check_orchestrator, with_base_precision  # It loads the placement.
+        from dcnr.client.base_precision import with_base_precision  # It loads the placement.
 
         model, data, name, notify = options.model, options.data, options.name, options.told
         precision, init_from = options.precision, options.init_from
@@ -254,8 +253,6 @@ class AsyncClient(PeopleRequests):
         if rewrites := options.recipe().rewrites:
             check_base(options.lora, init_from, definition.name)
             rewritten(analyse(definition), rewrites)
-        if options.recipe().int8_base or options.links == HOME:
-            check_orchestrator(await self.status(), options.recipe())
         named = await self.named_release(name) if name else None
         if named is not None and named.release.name == name:  # Before data are uploaded.
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
@@ -293,8 +290,8 @@ class AsyncClient(PeopleRequests):
         async def create() -> AsyncRun:
             if recipe.lora is None:
                 return await self.create_session(network, dataset, recipe, init_from, name, options.nonce)
-            found = await self.status(), await self.nodes()  # In each attempt, because PNodes may have come.
-            lora, why = await asyncio.to_thread(with_base_precision, recipe, analyse(definition), *found)
+            nodes = await self.nodes()  # In each attempt, because PNodes may have come.
+            lora, why = await asyncio.to_thread(with_base_precision, recipe, analyse(definition), nodes)
             chosen = replace(fitter, options=replace(options, lora=lora)).recipe(choice, manifest)
             run = await self.create_session(network, dataset, chosen, init_from, name, options.nonce)
             notify(

@@ -15,13 +15,12 @@ from dcnr.client.ports import LazyWeights, Pretrained, PretrainedAdapter, Progre
 from dcnr.client.requests import Requests, info_of
 from dcnr.client.run import AsyncRun
 from dcnr.client.weights import AsyncWeights
-from dcnr.errors import NotFound, NotInThisVersion, ProtocolError, Refused, UnknownName, UsageError
+from dcnr.errors import NotFound, ProtocolError, Refused, UnknownName, UsageError
 from dcnr.ids import Sha256, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
-from dcnr.model.weight_formats import GGUF_FORMAT
 from dcnr.people.provenance import describe_unchecked
 from dcnr.platform.durable import Content
 from dcnr.protocol import messages as m
@@ -79,8 +78,6 @@ class ReleaseRequests(Requests):
         if definition.name == name:  # A name must not mean both a release and a model.
             definition = replace(definition, name=f"{name}-model")
         network = analyse(definition)
-        if network.gguf and GGUF_FORMAT.feature not in (await self.status()).features:
-            raise NotInThisVersion("the orchestrator is too old for models from GGUF files: upgrade it")
         return await self._upload(pretrained, name, network, rewritten(network, TRAINING).rewrites, {}, on_progress)
 
     async def _add_adapter(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from dcnr.errors import NoCapacity
@@ -12,7 +12,6 @@ from dcnr.planning.session import session_forecast
 from dcnr.planning.training import Plan, plan_recipe
 from dcnr.session.shards import trained_values
 from dcnr.training.hyperparameters import with_home_links
-from dcnr.training.recipe import HOME_LINKS
 
 SPEEDUP_LEAST = 1.25
 """Smallest speedup that pays: the same loss may take up to that many more steps."""
@@ -27,8 +26,8 @@ class HomeLinksForecast:
     total_s: float
     speedup: float
     """How many times as fast the session would be once the PNodes have the base model. A plan without a length compares a step."""
-    left_out: int
-    """Number of PNodes that are too old to take part."""
+    left_out: int = 0
+    """Always 0. It is a key of released JSON output."""
     needs_muon: bool
     """Whether the session trains from random weights with an optimizer that suffers from the delay."""
     lowers_rank: bool
@@ -39,13 +38,12 @@ class HomeLinksForecast:
     def advice(self) -> str:
         options = "--links home --optimizer muon" if self.needs_muon else "--links home"
         rank = "; the adapter gets a lower rank, which later trainings keep" if self.lowers_rank else ""
-        without = f", without {older_pnodes(self.left_out)}" if self.left_out else ""
-        return f"steps would be about {self.speedup:.1f} times as fast with {options}{without}, and learn slightly less{rank}"
+        return f"steps would be about {self.speedup:.1f} times as fast with {options}, and learn slightly less{rank}"
 
 
 def home_links_forecast(plan: Plan, *, from_scratch: bool) -> HomeLinksForecast | None:
-    """Returns ``None`` if the plan has ``--links home`` already, or cannot have it: with twins, or without a trusted PNode that is new
-    enough and holds the model. ``from_scratch``: the session begins with random weights."""
+    """Returns ``None`` if the plan has ``--links home`` already, or cannot have it: with twins, or without a trusted PNode that
+    holds the model. ``from_scratch``: the session begins with random weights."""
     if plan.recipe.weight_prediction or plan.problem.twins:
         return None
     try:
@@ -62,7 +60,6 @@ def home_links_forecast(plan: Plan, *, from_scratch: bool) -> HomeLinksForecast 
         step_s=home["step_s"],
         total_s=home["total_s"],
         speedup=speedup,
-        left_out=count_too_old(plan.problem.candidates),
         needs_muon=from_scratch and changed.recipe.suffers_from_delay,
         lowers_rank=trained_values(changed.problem.network) < trained_values(plan.problem.network),
         pays=speedup >= SPEEDUP_LEAST and has_slow_links(plan.problem.candidates),
@@ -72,11 +69,3 @@ def home_links_forecast(plan: Plan, *, from_scratch: bool) -> HomeLinksForecast 
 def has_slow_links(candidates: Sequence[Candidate]) -> bool:
     """Whether there are several PNodes, of which one has a home connection. Otherwise only a lower rank could save time."""
     return len(candidates) > 1 and any(one.link_bytes_per_s < HOME_BYTES_PER_S for one in candidates)
-
-
-def count_too_old(candidates: Iterable[Candidate]) -> int:
-    return sum(one.features is not None and HOME_LINKS not in one.features for one in candidates)
-
-
-def older_pnodes(count: int) -> str:
-    return "1 older PNode" if count == 1 else f"{count} older PNodes"

@@ -22,7 +22,7 @@ from dcnr.orchestrator.placement.search import solve, updating_bytes
 from dcnr.planning.candidates import usable
 from dcnr.planning.forecast import GRADIENT_BITS, placement_problem
 from dcnr.planning.inputs import ASSUMED_TOKENS
-from dcnr.protocol.messages import NodeInfo, Status
+from dcnr.protocol.messages import NodeInfo
 from dcnr.system.sizes import size
 from dcnr.training.recipe import Recipe
 
@@ -48,7 +48,7 @@ def inference_fit(need_bytes: int, candidates: Iterable[Candidate], adjective: s
     return f"{size(need_bytes)}; no: the {adjective}PNodes have {size(sum(free))}"
 
 
-def fitting(definition: Definition, nodes: Sequence[NodeInfo], status: Status | None = None) -> dict[str, str]:
+def fitting(definition: Definition, nodes: Sequence[NodeInfo]) -> dict[str, str]:
     """Describes whether the PNodes have the memory to serve a model, and to train it with and without LoRA, with the defaults of ``dcnr train``."""
     written = analyse(definition)
     candidates = usable(nodes)
@@ -73,7 +73,7 @@ def fitting(definition: Definition, nodes: Sequence[NodeInfo], status: Status | 
 
     tokens = min(declared_length(definition), ASSUMED_TOKENS)
     lora = Recipe(steps=1, batch_size=8, microbatches=8, context=tokens, lora=LoRA(), gradient_bits=GRADIENT_BITS)
-    lora = replace(lora, lora=with_base_precision(lora, written, status, nodes)[0])
+    lora = replace(lora, lora=with_base_precision(lora, written, nodes)[0])
     facts = {}
     if serving := inference_bytes(written):
         facts["to generate text"] = inference_fit(serving, candidates) if nodes else f"{size(serving)}; {_NO_PNODE}"

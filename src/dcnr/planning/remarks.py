@@ -17,7 +17,7 @@ from dcnr.orchestrator.placement.problem import Candidate
 from dcnr.orchestrator.placement.search import solve
 from dcnr.planning.candidates import idle_candidates, readers
 from dcnr.planning.forecast import pipeline_forecast, placement_problem
-from dcnr.planning.home_links import NEEDLESS, count_too_old, has_slow_links, home_links_forecast, older_pnodes
+from dcnr.planning.home_links import NEEDLESS, has_slow_links, home_links_forecast
 from dcnr.planning.inputs import PlannedData, PlannedModel
 from dcnr.planning.training import plan_recipe
 from dcnr.protocol.messages import SessionInfo
@@ -25,7 +25,6 @@ from dcnr.session.record import Record
 from dcnr.training.dataset import Manifest
 from dcnr.training.defaults import DataSize
 from dcnr.training.hyperparameters import Hyperparameters
-from dcnr.training.recipe import HOME_LINKS
 from dcnr.trust.readers import Audience, Privacy
 
 
@@ -85,16 +84,13 @@ def mixed_advice(speedup: float) -> str:
 
 
 def links_remark(net: Client, info: SessionInfo, asked: Hyperparameters) -> str:
-    """Says how much faster a new session would be with ``--links home``, or which PNodes that option leaves out, or that it is
-    needless; '' = nothing applies.
+    """Says how much faster a new session would be with ``--links home``, or that it is needless; '' = nothing applies.
     ``asked``: the options that the user has given."""
     record, candidates = Record.from_bytes(info.record), _candidates(net, info)
-    recipe, session = record.recipe, f"session {info.session[:8]}"
+    recipe = record.recipe
     if recipe.needs_home_links:
-        if too_old := count_too_old(candidates):
-            return f"{session} leaves out {older_pnodes(too_old)}: --links home needs an upgrade there"
         return "" if has_slow_links(candidates) else NEEDLESS
-    if asked.against_home_links or not has_slow_links(candidates) or HOME_LINKS not in net.status().features:
+    if asked.against_home_links or not has_slow_links(candidates):
         return ""
     base = net.named_release(info.init_release) if info.init_release else None
     if base is not None and (lora := implied_lora(asked.lora, base.release.rewrites)) is not None:
