@@ -15,7 +15,7 @@ QUESTION = [{"role": "user", "content": "Where is the key of the boathouse?"}]
 
 def sources(gateway, key):
     status, reply = gateway.request(
-        key, "/v1/chat/completions", model="current+documents", messages=QUESTION, max_tokens=2
+        key, "/v1/chat/completions", model="current+documents", messages=QUESTION, guess=True, max_tokens=2
     )
     assert status == 200, (gateway.name, reply)
     return reply["sources"]
@@ -35,7 +35,7 @@ def test_standbys_cite_documents_without_the_founder_and_delete_removed_ones(clu
     founder, machines = club.founder, (club.founder, club.north, club.south)
     (founder.folder / "keys.md").write_text("# Boathouse\n\nThe key is under the flowerpot.\n")
     (founder.folder / "fees.md").write_text("# Fees\n\nA year costs 40 euros.\n")
-    adding = founder.start("dcnr documents add keys.md fees.md").shows("Download an encoder")
+    adding = founder.start("dcnr documents add keys.md fees.md").shows("Download the encoder")
     adding.type("n\n")
     adding.finish()
     (cited,) = sources(club.at_founder, club.ana)

@@ -70,8 +70,9 @@ def connect_to_pnode(member):
     assert list(member.stream("/v1/chat/completions", messages=[{"role": "user", "content": "Hi"}], stream=True))
 
 
-async def ask(tab, question):
-    assert "Tuesdays" in await phone.ask(tab, question)
+async def ask(tab, request):
+    """Has the model write something, because quotes would also come without a PNode."""
+    assert "never on Fridays" in await phone.ask(tab, request)
 
 
 async def vote(tab, question, left):
@@ -110,7 +111,7 @@ async def test_a_server_dies_during_training_and_a_vote(club, lost, left):
     ben = join(club, printed, "Ben", lost)
     async with club.browser(set(club.servers)) as tab:
         await phone.join(tab, printed["members"][lost], "Cem", lambda _: laptop.run("dcnr people confirm Ben Cem"))
-        await ask(tab, "When do we meet?")
+        await ask(tab, "Write a motto.")
         laptop.run(f"{TRAIN} --name week1 --steps 2")
         laptop.run("dcnr vote open week1")
         await tab.reload()
@@ -130,7 +131,7 @@ async def test_a_server_dies_during_training_and_a_vote(club, lost, left):
 
         club.servers[lost].kill()
         died = time.time()
-        await ask(tab, "And now?")
+        await ask(tab, "Write a poem.")
         answered_s = time.time() - died
         until(lambda: step_times(events, begun))
         step_s = step_times(events, begun)[0] - died
@@ -158,9 +159,9 @@ async def test_a_server_dies_during_training_and_a_vote(club, lost, left):
         assert laptop.run("dcnr session verify week2").output.endswith("equal\n")
 
         await tab.reload()  # From the service worker's cache.
-        await ask(tab, "Still there?")
+        await ask(tab, "Write a letter.")
         assert tab.url.startswith(f"https://{lost}/")
-        assert "When do we meet?" in await tab.evaluate("JSON.stringify(localStorage)")
+        assert "Write a motto." in await tab.evaluate("JSON.stringify(localStorage)")
 
 
 @pytest.mark.trial(long=True)
@@ -171,12 +172,12 @@ async def test_a_server_of_an_idle_community_dies_and_a_volunteer_joins(club):
     printed = start(club)
     async with club.browser(set(club.servers)) as tab:
         await phone.join(tab, printed["members"][DOMAIN], "Cem", person(club, printed["founder"], DOMAIN).confirm)
-        await ask(tab, "When do we meet?")
+        await ask(tab, "Write a motto.")
         connect_to_pnode(person(club, printed["founder"], SECOND))
         until(is_idle)
         club.server.kill()
         died = time.time()
-        await ask(tab, "And now?")
+        await ask(tab, "Write a poem.")
         print(f"\nidle, without {DOMAIN}: answer after {time.time() - died:.1f} s")  # noqa: T201
         club.ben.run(printed["volunteer"])
         until(lambda: "ben" in club.ana.run("dcnr nodes").output)
