@@ -89,7 +89,9 @@ async def lines(locator):
 
 async def searched(page, query):
     url, headers = f"{page.url.partition('#')[0]}api/v1/search", {"Authorization": f"Bearer {ANA}"}
-    return await (await page.request.post(url, data={"query": query, "excerpts": True, "limit": 1}, headers=headers)).json()
+    return await (
+        await page.request.post(url, data={"query": query, "excerpts": True, "limit": 1}, headers=headers)
+    ).json()
 
 
 async def quotes(tab, model):

@@ -15,7 +15,7 @@ from tests.dashboard.browser import shows
 from tests.e2e import test_tutorials
 from tests.e2e.asking import wait_for_routes
 from tests.e2e.pages import Page
-from tests.e2e.test_tutorials import CLUB, QUESTION, REAL, TUTORIALS, all_reach_all
+from tests.e2e.test_tutorials import CLUB, REAL, TUTORIALS, all_reach_all
 from tests.sources import ROOT
 from tests.week.club import DOMAIN, FROM_CACHE, Club
 from tests.week.person import Person
@@ -117,7 +117,7 @@ async def test_a_week_in_a_community(world, tmp_path):
 
         ana.run("dcnr pause")
         await visit(tab, links[1], "Chat")  # Ben's own machine answers him.
-        await ask(tab, QUESTION)
+        await ask(tab, "Write a poem.")
         ana.run("dcnr pause --undo")
 
         await visit(tab, links[0], "Examples")

@@ -271,6 +271,7 @@ async def test_a_correction_comes_first_and_needs_no_replica(monkeypatch):
         assert reply["correction"] == {"id": "c", "question": "When?", "date": "2025-01-02"}
         assert [citation["number"] for citation in reply["citations"]] == [1]
         assert outcome(await ask(client, user(QUESTION), corrections=False)) == OF_SEARCH
+        assert "quotes" not in await client.call("/api/v1/search", query=QUESTION, excerpts=True)
     assert not model.asked
 
 

@@ -112,11 +112,11 @@ class Planner:
         token = await asker.ask(model, pointer.completion(biases | {None: _NONE_BIAS}))
         if token is None:
             return None
-        if (index := pointer.choice(token)) is None:  # The prefix cache has the prompt, so this costs one more token.
+        if (chosen := pointer.choice(token)) is None:  # The prefix cache has the prompt, so this costs one more token.
             token = await asker.ask(model, pointer.completion(biases))
             return Choice(pointer.choice(token) or 0, is_sure=False)
-        marked = await leading_sentence(self.library, findings.question, candidates[index].found)
-        return Choice(index, is_sure=True, marked=marked)
+        marked = await leading_sentence(self.library, findings.question, candidates[chosen].found)
+        return Choice(chosen, is_sure=True, marked=marked)
 
     async def _confirms(self, asker: Asker, conversation: Conversation, correction: Correction) -> bool:
         """Whether the model points at the correction of a similar question, beside a decoy, and also passes two controls.

@@ -32,7 +32,7 @@ async def _search(request: Request, fields: Fields) -> dict[str, Any]:
     if not asked:
         await library.refresh()
     elif fields.flag("excerpts"):
-        messages = messages or [{"role": "user", "content": asked}]
+        messages = messages or [{"role": "user", "content": fields.text("query")}]
         findings = await library.find(messages, current_date())
         sources = findings.sources
         # A page must not show the words that the community has corrected, even for a moment.

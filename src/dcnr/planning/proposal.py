@@ -47,7 +47,7 @@ class Forecast:
 
     memory_bytes: int
     first_token_s: float
-    """Time until an answer from documents begins."""
+    """Time until the model has chosen a quote."""
     tokens_per_s: float | None
     """Decode speed; ``None`` = the model does not fit."""
 

@@ -88,7 +88,7 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
     }
     if expected.tokens_per_s is not None:
         facts["expected wait"] = (
-            f"about {max(1, expected.first_token_s):.0f} s until an answer from documents begins, then "
+            f"about {max(1, expected.first_token_s):.0f} s until the model has chosen a quote, and its own words at "
             f"{expected.tokens_per_s:.0f} tokens/s (a prediction)"
         )
     training, week_warning = _week(model.network, pnode)
@@ -103,7 +103,9 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
     if disk_bytes > free_bytes:
         warn("warning: the disk is too full for this model")
     if model.network.parameter_count < proposal.DOCUMENTS_PARAMETERS_LEAST:
-        warn("warning: this model is too small for documents, and will often answer wrongly")
+        warn(
+            "warning: this model is too small for documents: it hardly improves the choice of quotes, and its own words are often wrong"
+        )
     return name
 
 

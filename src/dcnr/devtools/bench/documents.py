@@ -50,7 +50,9 @@ def _search(file: Path, index: Index) -> Iterator[Figure]:
         dates = dict.fromkeys(index.documents(), "")
         with index.connect() as db:
             queries = ((name, read_query(db, [asked["question"]])) for name, asked in questions)
-            found[count] = [(name, Search(db, query, dates, {}, (), None).passages(3)) for name, query in queries]
+            found[count] = [
+                (name, Search(db, query, dates, {}, (), None).passages(3) if query else []) for name, query in queries
+            ]
     *smaller, (_, results) = found.items()
     right = mean(name in (one.name for one in sources) for name, sources in results)
     yield short_figure(f"{file.stem}: paragraph among the first three", right, "share", None, at_least=0.95)
