@@ -220,7 +220,7 @@ def routes() -> list[Route]:
             today = current_date()
             findings = await library.find(messages, today)
             found = findings.sources
-            quotes = [version.quote for best in findings.candidates[:1] for version in best.versions]
+            quotes = [version.quote for version in findings.candidates[0].versions] if findings.candidates else []
         limits, waiter = gateway.limits, gateway.waiter
         models = [model.with_privacy(TRUSTED_DATA) for model in models]  # A host would know which answer is whose.
         # People judge the models as the chat page asks them, and as their corrections were trained.

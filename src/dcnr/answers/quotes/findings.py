@@ -90,7 +90,7 @@ class Search:
             whole = section.whole(query.leading.keywords)
             shown = [Version(whole, None)] if hit.source.document in named else self._versions(hit, whole, versions)
             candidates.append(Candidate(section.found, hit.score, shown))
-        first = [source for top in candidates[:1] for version in top.versions for source in version.quote.sources]
+        first = [source for version in candidates[0].versions for source in version.quote.sources] if candidates else []
         return Findings(_excerpts(best[1:], intent, first), candidates, query.leading)
 
     def _ranked(self) -> tuple[list[Hit], set[str]]:

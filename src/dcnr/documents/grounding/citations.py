@@ -161,7 +161,9 @@ class Citer:
             return ""
         whole, clauses = content_words(sentence), list(map(content_words, _CONJUNCTION.split(sentence)))
         for number, evidence in enumerate(self._evidence, 1):
-            if all(marks := [evidence.support(whole)]) or all(marks := list(map(evidence.support, clauses))):
+            supporting = evidence.support(whole)
+            marks = [supporting] if supporting else list(map(evidence.support, clauses))
+            if all(marks):
                 self._marks[number].update(*marks)
                 return self._citation(number, sentence)
         return ""
