@@ -128,6 +128,17 @@ async def test_a_later_document_does_not_hide_the_valid_version(tmp_path, latest
     assert about_lockers
 
 
+@pytest.mark.trial
+async def test_a_changed_figure_is_found_by_the_words_of_the_old_rule(small_encoder, tmp_path):
+    store = Store(**CLUB)
+    store.add("fees", "A storage locker costs 10 dollars per month. Guests pay 5 dollars per visit.", date="2024-03-01")
+    decision = "The board voted to raise the locker fee to 15 dollars per month, starting immediately."
+    store.add("minutes", f"{decision} The summer party is on July 12.", date="2025-06-02")
+    store.set_encoder(small_encoder)
+    for found in await find(store, tmp_path / "search", "Was kostet ein Schließfach?", "What is the price of storage?"):
+        assert ("15 dollars" in texts(found)[0], relations(found)) == (True, ["", "earlier"])
+
+
 async def test_a_failed_motion_is_never_marked(tmp_path):
     store = Store(minutes="Tom moved to raise the locker fee to 30 euros. After a long discussion, the motion failed.")
     (found,) = await find(store, tmp_path, QUESTION)

@@ -61,7 +61,7 @@ def lose_route(club, ana):
     nodes = server.run("dcnr nodes").output
     assert ("unreachable" in nodes, "green" in nodes, "is ready" in nodes) == (True, False, False), nodes
     [warning] = [text for text in json.loads(server.run("dcnr status --json").output)["warnings"] if "reach" in text]
-    assert "clients cannot reach PNode ana, so nothing answers" in warning
+    assert "clients cannot reach PNode ana, so the model does not answer" in warning
     assert "dcnr doctor" in warning
     assert "clients cannot reach ana" in server.run("dcnr doctor").screen
     assert "allow new outgoing connections" in club.ana.run("dcnr doctor").screen

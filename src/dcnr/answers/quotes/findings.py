@@ -84,7 +84,7 @@ class Search:
             return Findings(_excerpts(self._sections(own or hits), intent))
         # For a question that names a date, nothing after that day is a later version.
         until = max(self.dates[id] for id in named or self.dates)
-        versions = Versions(query, [hit for hit in hits if hit.source.date <= until], today, until)
+        versions = Versions(self.db, query, [hit for hit in hits if hit.source.date <= until], today, until)
         best, candidates = list(islice(self._sections(hits), CANDIDATES)), []
         for hit, section in best:
             whole = section.whole(query.leading.keywords)

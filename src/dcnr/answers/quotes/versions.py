@@ -6,9 +6,12 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cache
+from sqlite3 import Connection
 from typing import NamedTuple
 
+from dcnr.answers.search.keywords import Keywords
 from dcnr.answers.search.query import Query
+from dcnr.answers.search.question import read_question
 from dcnr.answers.search.ranking import Hit
 from dcnr.documents.content.outline import Span
 from dcnr.documents.grounding.decisions import (
@@ -66,18 +69,18 @@ class _Statement(NamedTuple):
 class Versions:
     """Compares the ranked quotes of one query on the day ``today``. ``newest``: the latest date of any document."""
 
-    def __init__(self, query: Query, hits: Sequence[Hit], today: str, newest: str) -> None:
+    def __init__(self, db: Connection, query: Query, hits: Sequence[Hit], today: str, newest: str) -> None:
         self._query, self._hits, self._today = query, hits, today
         self._undated = str(int(min(newest, today)[:4]) - _UNDATED_YEARS) if newest else ""
         self._statements = cache(self._read)
+        self._keywords_of = cache(lambda sentence: Keywords(db, [read_question(sentence)]))
 
     def others(self, hit: Hit) -> list[Hit]:
         """Returns the sentences that may replace a quote, the likeliest first: later ones, and any that applies if the quote does not."""
         own, found = self.standing(hit), list[Hit]()
         for other in self._hits:
-            is_near = other.score >= hit.score - _CHANGE_LEEWAY * _SCORE_MARGIN
             is_apart = other.source.document != hit.source.document
-            if is_near and is_apart and (is_newer(self._date(other), own.date) or not own.applies):
+            if is_apart and (is_newer(self._date(other), own.date) or not own.applies):
                 found += self._replacing(other, hit)
         found.sort(key=self.standing, reverse=True)
         return [other for other in found if own.applies or self.standing(other).applies]
@@ -106,7 +109,8 @@ class Versions:
         margin = _SCORE_MARGIN if away is None else min(_SCORE_MARGIN, _SCORE_AND_DISTANCE_MOST - away)
         own = self._statements(hit)
         needed_fit = _KEYWORD_SHARE * max(statement.fit for statement in own)
-        units = {unit for statement in own if statement.fit >= needed_fit for unit in statement.units}
+        keys = [statement for statement in own if statement.fit >= needed_fit]
+        units = {unit for key in keys for unit in key.units}
         has_keywords = keywords.fit(analyze(other.source.excerpt.text)) >= 1
         is_repeated = away is not None and away <= _REPEATED_DISTANCE
         for statement in sorted(self._statements(other), key=lambda statement: -statement.fit):
@@ -115,8 +119,13 @@ class Versions:
                 replaces = statement.units & units and (is_same_matter or is_repeated or (has_change and has_keywords))
             else:
                 replaces = is_same_matter and (has_change or is_repeated)
-            if replaces and hit.score - other.score <= margin * (_CHANGE_LEEWAY if units and has_change else 1):
+            is_near = hit.score - other.score <= margin * (_CHANGE_LEEWAY if units and has_change else 1)
+            if (replaces and is_near) or (has_change and any(self._changes(statement, key) for key in keys)):
                 yield replace(other, source=replace(other.source, spans=(statement.span,)))
+
+    def _changes(self, later: _Statement, earlier: _Statement) -> bool:
+        """Whether a sentence has another figure for what an earlier one names. The question may have none of their words."""
+        return bool(later.units & earlier.units) and self._keywords_of(earlier.text).fit(analyze(later.text)) >= 1
 
 
 def may_contradict(later: Sequence[str], earlier: Sequence[str]) -> bool:

@@ -97,7 +97,7 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
     if week_warning:
         warn(f"warning: {week_warning}")
     if expected.tokens_per_s is None:
-        warn("warning: the model does not fit, so nothing answers until further PNodes have joined")
+        warn("warning: the model does not fit, so the model does not answer until further PNodes have joined")
     elif compute and expected.memory_bytes > available_bytes():
         warn(f"warning: only {size(available_bytes())} of memory are free now, so close other programs")
     if disk_bytes > free_bytes:

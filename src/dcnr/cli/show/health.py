@@ -60,10 +60,10 @@ def _warning(finding: Finding, status: Status) -> str:
             subject = "1 PNode is" if finding.count == 1 else f"{finding.count} PNodes are"
             return f"{subject} distrusted or quarantined. `dcnr nodes` says why, and until when"
         case "unreachable":
-            outcome = ", so nothing answers" if finding.urgent else ""
+            outcome = ", so the model does not answer" if finding.urgent else ""
             return f"clients cannot reach {_subject(finding)}{outcome}: {finding.details}"
         case "no_pnode":
-            return "no PNode is connected, so nothing answers. `dcnr invite --trusted` admits a machine of your own"
+            return "no PNode is connected, so the model does not answer. `dcnr invite --trusted` admits a machine of your own"
         case "no_trusted":
             return f"nothing trains, and machines only answer their owners, because {finding.details}"
         case "one_server":

@@ -63,7 +63,7 @@ function Quote({ quote: { text, label, date, passages, chosen, relation }, onOpe
     <figure class="quote ${chosen ? "chosen" : ""} ${relation}">
       <p class="tags">
         ${relation && html`<b>${relation === "earlier" ? t("quote.earlier") : t("quote.later")}</b>`}
-        ${chosen && html`<span>${t("quote.chosen")}</span>`}
+        ${chosen && relation !== "earlier" && html`<span>${t("quote.chosen")}</span>`}
       </p>
       <blockquote dir="auto">${text.split(/\n+/).map((line) => html`<${Line} line=${line} />`)}</blockquote>
       <figcaption>
