@@ -92,12 +92,13 @@ async def test_a_later_quote_only_displaces_the_models_choice_if_it_may_contradi
     assert [(quote["date"], quote["chosen"]) for quote in shown] == [("2024", True), ("2026-11-05", False)]
 
 
-async def test_of_minutes_only_the_item_with_all_its_notes_is_quoted(tmp_path):
+@pytest.mark.parametrize("name", ["minutes", "invitation"])
+async def test_of_minutes_only_the_item_with_all_its_notes_is_quoted(tmp_path, name):
     store, notes = (
         Store(**CLUB),
         "\n".join(f"  - member number {number} has a long and firm opinion on it" for number in range(7)),
     )
-    store.add("minutes", f"- Roof\n{notes}\n- Higher hedges\n{notes}\n  - dropped\n- Party\n{notes}", date="2026")
+    store.add(name, f"- Roof\n{notes}\n- Higher hedges\n{notes}\n  - dropped\n- Party\n{notes}", date="2026")
     (found,) = await find(store, tmp_path, "What about higher hedges?")
     lines = texts(found)[0].splitlines()
     assert [line for line in lines if line.startswith("-")] == ["- Higher hedges"]
@@ -139,6 +140,16 @@ async def test_a_changed_figure_is_found_by_the_words_of_the_old_rule(small_enco
         assert ("15 dollars" in texts(found)[0], relations(found)) == (True, ["", "earlier"])
 
 
+@pytest.mark.trial
+async def test_the_newest_repetition_of_a_text_leads(small_encoder, tmp_path):
+    store, text = Store(**CLUB), "The assembly is held online. To vote in secret, write to {} a week before it."
+    store.add("old", text.format("board@example.org"), title="Secret votes", date="2023")
+    store.add("new", text.format("office@example.org"), date="2026")
+    store.set_encoder(small_encoder)
+    (found,) = await find(store, tmp_path / "search", "Who do I tell about secret votes?")
+    assert [quote.date for quote in reply(found).quotes] == ["2026", "2023"]
+
+
 async def test_a_failed_motion_is_never_marked(tmp_path):
     store = Store(minutes="Tom moved to raise the locker fee to 30 euros. After a long discussion, the motion failed.")
     (found,) = await find(store, tmp_path, QUESTION)
@@ -160,6 +171,7 @@ async def test_a_question_about_a_certain_time_gets_that_version_first(tmp_path)
         "Tom proposed to raise the locker fee to 30 euros.\n\nRejected, 4 to 19.",
         "Jon moved to raise the locker fee to 30 euros. After a long discussion, the motion failed, 8 to 15.",
         "- Tom wants a locker fee of 30 euros\n  - too much for juniors\n  - not before the summer\n  - defeated",
+        "- Tom wants a locker fee of 30 euros\n  - too much for juniors\n  - 14 in favour, 29 against",
     ],
 )
 async def test_the_rule_leads_and_a_failed_motion_stays_with_its_date_and_no_verdict(tmp_path, motion):

@@ -8,14 +8,13 @@ from itertools import groupby, islice, takewhile
 from sqlite3 import Connection
 
 from dcnr.answers.quotes.quote import Quote
-from dcnr.answers.search.dated import is_minutes
+from dcnr.answers.search.dated import is_of_meeting
 from dcnr.answers.search.index import Source, select
 from dcnr.answers.search.keywords import Keywords
 from dcnr.documents.content.outline import Block, Place, outline
 from dcnr.documents.content.quotes import QUOTE_WORDS, word_count
 from dcnr.documents.grounding.decisions import continues, may_be_outcome
 from dcnr.documents.grounding.injection import omitted_spans
-from dcnr.documents.language.folding import fold_in_place
 from dcnr.documents.language.sentences import CELL_SEPARATOR, ITEM, quote_depth, sentences
 from dcnr.documents.language.terms import analyze
 
@@ -63,12 +62,10 @@ class Section:
         """Returns the quote in its context, with the lists and tables of which it has a part. ``keywords`` choose the rows of a long table."""
         chosen = self._with_context()
         touched = frozenset(chosen)
-        label = fold_in_place(f"{self.found.name}\n{self.found.passage.title}")
         for root in self._roots:
             # In minutes, each item with notes is a matter of its own.
-            is_agenda = is_minutes(label, label) and any(item.children for item in root.children)
-            for block in root.children if is_agenda else [root]:
-                chosen.update(self._list(block, touched, WHOLE_WORDS))
+            if not (is_of_meeting(self.found) and any(item.children for item in root.children)):
+                chosen.update(self._list(root, touched, WHOLE_WORDS))
         for rows in self._tables():
             if not touched.isdisjoint(rows):
                 chosen.update(self._rows(rows, keywords))

@@ -104,21 +104,23 @@ class Versions:
         return [_Statement(span, text, keywords.fit(analyze(text)), _units(text)) for span, text in texts.items()]
 
     def _replacing(self, other: Hit, hit: Hit) -> Iterator[Hit]:
-        """Yields each sentence of ``other`` that may replace one of ``hit``."""
+        """Yields ``other`` if it repeats ``hit``, and else each of its sentences that may replace one of ``hit``."""
         away, keywords = other.distance(hit.vector), self._query.leading.keywords
+        if away is not None and away <= _REPEATED_DISTANCE:
+            yield other
+            return
         margin = _SCORE_MARGIN if away is None else min(_SCORE_MARGIN, _SCORE_AND_DISTANCE_MOST - away)
         own = self._statements(hit)
         needed_fit = _KEYWORD_SHARE * max(statement.fit for statement in own)
         keys = [statement for statement in own if statement.fit >= needed_fit]
         units = {unit for key in keys for unit in key.units}
         has_keywords = keywords.fit(analyze(other.source.excerpt.text)) >= 1
-        is_repeated = away is not None and away <= _REPEATED_DISTANCE
         for statement in sorted(self._statements(other), key=lambda statement: -statement.fit):
             is_same_matter, has_change = statement.fit >= max(needed_fit, 1), is_change(statement.text)
             if units:  # Only a figure replaces a figure.
-                replaces = statement.units & units and (is_same_matter or is_repeated or (has_change and has_keywords))
+                replaces = statement.units & units and (is_same_matter or (has_change and has_keywords))
             else:
-                replaces = is_same_matter and (has_change or is_repeated)
+                replaces = is_same_matter and has_change
             is_near = hit.score - other.score <= margin * (_CHANGE_LEEWAY if units and has_change else 1)
             if (replaces and is_near) or (has_change and any(self._changes(statement, key) for key in keys)):
                 yield replace(other, source=replace(other.source, spans=(statement.span,)))

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from itertools import pairwise, product, takewhile
 from sqlite3 import Connection
 
-from dcnr.answers.search.index import opening
+from dcnr.answers.search.index import Source, opening
 from dcnr.answers.search.question import Question, read_question
 from dcnr.documents.language.dates import AMBIGUOUS_NAMES, YEAR, Date, find_dates, month_number
 from dcnr.documents.language.folding import fold_for_search, fold_in_place
@@ -125,13 +125,18 @@ def _heads(db: Connection, ids: list[str], *, only_minutes: bool) -> dict[str, s
         if first := opening(db, id):
             label = fold_in_place(f"{first.name}\n{first.passage.title}\n{first.passage.heading}")
             head = f"{label}\n{fold_in_place(first.passage.text[:_HEAD_CHARACTERS])}"
-            if not only_minutes or is_minutes(label, head):
+            if not only_minutes or _is_minutes(label, head):
                 heads[id] = head
     return heads
 
 
-def is_minutes(label: str, head: str) -> bool:
-    """Whether a document is the minutes of a meeting, by its folded name and title, and by those with its beginning."""
+def is_of_meeting(source: Source) -> bool:
+    """Whether a passage is of minutes or of an agenda, by its document's name and title, and its headings."""
+    label = fold_in_place(f"{source.name}\n{source.passage.title}\n{source.passage.heading}")
+    return bool(_MEETING.search(label) or _INVITATION.search(label))
+
+
+def _is_minutes(label: str, head: str) -> bool:
     if _INVITATION.search(label) or _PERIODICAL.search(label):  # These only announce or mention a meeting.
         return False
     return bool(_MEETING.search(head) or _ATTENDANCE.search(head))

@@ -20,6 +20,7 @@ _VAGUE_DATE = re.compile(
     rf"\b(?P<year>{YEAR})\b(?!{_AMOUNT})|(?P<next_year>{_WORDS['next_year']})|(?:{_WORDS['next']} )?(?P<word>\w+)"
 )
 _BARE_OUTCOME = re.compile(rf"\W*(?:{_WORDS['accepted']}|{_WORDS['rejected']})")
+_TALLY = re.compile(rf"(\d{{1,4}}) {_WORDS['in_favor']}\D{{1,12}}(\d{{1,4}}) {_WORDS['against']}")
 _UNINDENTED_LINE = re.compile(r"\n(?! )")
 _CONTEXT_CHARACTERS = 60
 """How far before a date the words that introduce it are looked for."""
@@ -48,6 +49,8 @@ def begins_with_failed_motion(text: str) -> bool:
     for part in outcomes + notes:
         if _has(part, "rejected", "accepted"):
             return _has(part, "rejected")
+        if tally := _TALLY.search(fold_in_place(part)):
+            return int(tally[1]) < int(tally[2])
     return False
 
 
