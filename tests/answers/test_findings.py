@@ -150,6 +150,18 @@ async def test_the_newest_repetition_of_a_text_leads(small_encoder, tmp_path):
     assert [quote.date for quote in reply(found).quotes] == ["2026", "2023"]
 
 
+async def test_nothing_is_marked_beside_the_rule_for_a_neighboring_case(tmp_path):
+    store, details = (
+        Store(),
+        "Somebody on the list of volunteers will then answer your call, and will open the door for you from home. " * 2,
+    )
+    store.add("fees", f"A lockout by day is free. {details}", f"A lockout by night costs 40 euros. {details}")
+    (found,) = await find(store, tmp_path, "What about a lockout?")
+    first = found.candidates[0].found
+    shown = texts(found, Choice(0, is_sure=True, marked=(first.passage.id, first.spans[0])))
+    assert (len(shown), "**" in shown[0]) == (2, False)
+
+
 async def test_a_failed_motion_is_never_marked(tmp_path):
     store = Store(minutes="Tom moved to raise the locker fee to 30 euros. After a long discussion, the motion failed.")
     (found,) = await find(store, tmp_path, QUESTION)

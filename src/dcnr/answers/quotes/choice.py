@@ -98,12 +98,14 @@ def _may_overrule(version: Version, other: Version) -> bool:
 
 
 def _with_choice(versions: Sequence[Version], found: Source, marked: Sentence | None) -> list[Quote]:
-    """Flags the quote with most of ``found``. It gets the mark only if it leads, and reads as something that applies."""
+    """Flags the quote with most of ``found``. It gets the mark only if it leads and reads as something that applies, and no other
+    quote of its section may be the rule for a neighboring case."""
     sentences = {(found.passage.id, span) for span in found.spans}
     shares = [len(sentences.intersection(version.quote.sentences)) for version in versions]
     quotes, index = [version.quote for version in versions], shares.index(max(shares))
     chosen, standing = versions[index]
-    may_mark = index == 0 and len(chosen.sentences) > 1 and (standing is None or standing.applies)
+    is_alone = not any(quote.is_beside(chosen) for quote in quotes[1:])
+    may_mark = index == 0 and is_alone and len(chosen.sentences) > 1 and (standing is None or standing.applies)
     quotes[index] = replace(chosen, is_chosen=shares[index] > 0, marked=marked if may_mark else None)
     return quotes
 

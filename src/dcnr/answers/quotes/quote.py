@@ -65,10 +65,13 @@ class Quote:
         after = last is not self.parts[-1] or last.passage.text[last.spans[-1][1] :].strip()
         return self.follows_text or bool(before), self.precedes_text or bool(after)
 
+    def is_beside(self, other: Quote) -> bool:
+        """Whether both quotes are of the same section."""
+        return self.label == other.label and self.parts[0].document == other.parts[0].document
+
     def without(self, other: Quote) -> Quote:
         """Returns the quote without the sentences that another one shows. Each passage of a table repeats its caption."""
-        is_same_section = self.label == other.label and self.parts[0].document == other.parts[0].document
-        captions = set(other.texts) if is_same_section and CELL_SEPARATOR in "".join(self.texts) else set()
+        captions = set(other.texts) if self.is_beside(other) and CELL_SEPARATOR in "".join(self.texts) else set()
         own = {sentence for sentence, text in zip(self.sentences, self.texts, strict=True) if text not in captions}
         return self.only(own.difference(other.sentences))
 
