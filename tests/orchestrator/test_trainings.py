@@ -167,7 +167,8 @@ def test_the_forecast_counts_written_answers_and_the_examples_of_the_pointer(cha
         example = RatedExample(prompt=tuple(talk(f"{number}?")), chosen=answer, **references)
         (id,) = server.ask(m.SubmitExamples(key="Ana", examples=(example.to_bytes(),)))["submissions"]
         server.review("Ben", id)
-    assert server.organize(m.GetTraining(measure=True))["dataset_examples"] == count
+    reply = server.organize(m.GetTraining(measure=True))
+    assert reply["examples"]["approved"] + reply["gate_examples"] == count
 
 
 @pytest.mark.parametrize("writes", [0, 1])

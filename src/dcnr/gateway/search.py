@@ -36,7 +36,8 @@ async def _search(request: Request, fields: Fields) -> dict[str, Any]:
         findings = await library.find(messages, current_date())
         sources = findings.sources
         # A page must not show the words that the community has corrected, even for a moment.
-        correction = await people_of(request).corrections.find(messages, sources) if findings.candidates else None
+        may_be_corrected = findings.candidates and fields.flag("corrections", True)
+        correction = await people_of(request).corrections.find(messages, sources) if may_be_corrected else None
         if findings.candidates and (correction is None or (correction.is_doubtful and not correction.fallback)):
             candidates, language = findings.candidates, asked_language(messages)
             sources = quoted_reply(candidates, None, language).sources

@@ -21,7 +21,8 @@ async def _forecast(request: Request, fields: Fields) -> dict[str, Any]:
     forecast = people_of(request).forecast_training
     if forecast is None or reply["current"] is None:
         return {"expected_s": None, "lacks_memory": False, "home_links": None}
-    return await forecast(reply["current"]["id"], reply["dataset_examples"], reply["mean_characters"])
+    examples = reply["examples"]["approved"] + reply["gate_examples"]
+    return await forecast(reply["current"]["id"], examples, reply["mean_characters"])
 
 
 async def _train(request: Request, fields: Fields) -> dict[str, Any]:

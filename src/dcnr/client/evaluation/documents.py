@@ -55,7 +55,7 @@ class Questioner:
 
     def search(self, messages: Sequence[Mapping[str, str]]) -> dict[str, Any]:
         """Returns the search's quotes for a conversation, and the sources whose excerpts a model would get."""
-        return next(self._call("/api/v1/search", {"messages": messages, "excerpts": True}))
+        return next(self._call("/api/v1/search", {"messages": messages, "excerpts": True, "corrections": False}))
 
     def chunks(self, question: str, **fields: Any) -> Iterator[dict[str, Any]]:
         """Yields the chunks of an answer's stream. ``fields`` replace those of the request."""

@@ -49,7 +49,7 @@ def has_retracted(submissions: Submissions, dataset: str) -> bool:
 
 async def estimated_size(effects: Effects, submissions: StoredSubmissions) -> dict[str, float]:
     """Estimates from an even sample the ``mean_characters`` of the approved examples with their passages (0 = there are none), and the
-    number of their ``dataset_examples``: the written answers, and those of the pointer."""
+    number by which their dataset is larger, because of the pointer's examples. Its name in replies is ``gate_examples``."""
     state = await submissions.fresh()
     ids = [example.id for example in state.approved(state.position) if example.trains]
     texts = await concurrently(effects, submissions.text, ids[:: len(ids) // _SAMPLE + 1])
@@ -59,7 +59,7 @@ async def estimated_size(effects: Effects, submissions: StoredSubmissions) -> di
     pointing = sum(bool(example.passages) for example in sample) * (1 + 1 / NONE_EVERY)
     return {
         "mean_characters": sum(map(_characters, sample)) / count,
-        "dataset_examples": round(len(ids) * (written + pointing) / count),
+        "gate_examples": round(len(ids) * (written + pointing) / count) - len(ids),
     }
 
 
