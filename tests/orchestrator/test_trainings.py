@@ -167,7 +167,7 @@ def test_the_forecast_counts_written_answers_and_the_examples_of_the_pointer(cha
         example = RatedExample(prompt=tuple(talk(f"{number}?")), chosen=answer, **references)
         (id,) = server.ask(m.SubmitExamples(key="Ana", examples=(example.to_bytes(),)))["submissions"]
         server.review("Ben", id)
-    reply = server.organize(m.GetTraining(measure=True))
+    reply = server.organize(m.GetTraining(overview=True, measure=True))
     assert reply["examples"]["approved"] + reply["gate_examples"] == count
 
 
