@@ -64,6 +64,7 @@ class _Statement(NamedTuple):
     text: str
     fit: float
     units: set[str]
+    has_change: bool
 
 
 class Versions:
@@ -72,6 +73,7 @@ class Versions:
     def __init__(self, db: Connection, query: Query, hits: Sequence[Hit], today: str, newest: str) -> None:
         self._query, self._hits, self._today = query, hits, today
         self._undated = str(int(min(newest, today)[:4]) - _UNDATED_YEARS) if newest else ""
+        self._changing = {hit for hit in hits if is_change(hit.source.excerpt.text)}
         self._statements = cache(self._read)
         self._keywords_of = cache(lambda sentence: Keywords(db, [read_question(sentence)]))
 
@@ -79,8 +81,9 @@ class Versions:
         """Returns the sentences that may replace a quote, the likeliest first: later ones, and any that applies if the quote does not."""
         own, found = self.standing(hit), list[Hit]()
         for other in self._hits:
+            may_matter = other in self._changing or other.score >= hit.score - _SCORE_MARGIN
             is_apart = other.source.document != hit.source.document
-            if is_apart and (is_newer(self._date(other), own.date) or not own.applies):
+            if may_matter and is_apart and (is_newer(self._date(other), own.date) or not own.applies):
                 found += self._replacing(other, hit)
         found.sort(key=self.standing, reverse=True)
         return [other for other in found if own.applies or self.standing(other).applies]
@@ -101,7 +104,10 @@ class Versions:
     def _read(self, hit: Hit) -> list[_Statement]:
         texts = {span: hit.source.passage.text[slice(*span)] for span in hit.source.spans}
         keywords = self._query.leading.keywords
-        return [_Statement(span, text, keywords.fit(analyze(text)), _units(text)) for span, text in texts.items()]
+        return [
+            _Statement(span, text, keywords.fit(analyze(text)), _units(text), is_change(text))
+            for span, text in texts.items()
+        ]
 
     def _replacing(self, other: Hit, hit: Hit) -> Iterator[Hit]:
         """Yields ``other`` if it repeats ``hit``, and else each of its sentences that may replace one of ``hit``."""
@@ -114,9 +120,9 @@ class Versions:
         needed_fit = _KEYWORD_SHARE * max(statement.fit for statement in own)
         keys = [statement for statement in own if statement.fit >= needed_fit]
         units = {unit for key in keys for unit in key.units}
-        has_keywords = keywords.fit(analyze(other.source.excerpt.text)) >= 1
+        has_keywords = other in self._changing and keywords.fit(analyze(other.source.excerpt.text)) >= 1
         for statement in sorted(self._statements(other), key=lambda statement: -statement.fit):
-            is_same_matter, has_change = statement.fit >= max(needed_fit, 1), is_change(statement.text)
+            is_same_matter, has_change = statement.fit >= max(needed_fit, 1), statement.has_change
             if units:  # Only a figure replaces a figure.
                 replaces = statement.units & units and (is_same_matter or (has_change and has_keywords))
             else:
