@@ -104,7 +104,7 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
         warn("warning: the disk is too full for this model")
     if model.network.parameter_count < proposal.DOCUMENTS_PARAMETERS_LEAST:
         warn(
-            "warning: this model is too small for documents: it hardly improves the choice of quotes, and its own words are often wrong"
+            "warning: this model is too small for documents: it does not improve the choice of quotes, and its own words are often wrong"
         )
     return name
 
