@@ -133,7 +133,8 @@ class Search:
     def _versions(self, hit: Hit, whole: Quote, versions: Versions) -> list[Version]:
         """Returns a whole quote and the sentence of its other version, the valid one first."""
         quotes = {hit: whole}
-        for other, section in islice(self._sections(versions.others(hit)), 1):
+        if likeliest := next(self._sections(versions.others(hit)), None):
+            other, section = likeliest
             quotes[other] = section.in_context()
         found = []
         for version in sorted(quotes, key=versions.standing, reverse=True):

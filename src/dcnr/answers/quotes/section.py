@@ -61,10 +61,10 @@ class Section:
     def whole(self, keywords: Keywords) -> Quote:
         """Returns the quote in its context, with the lists and tables of which it has a part. ``keywords`` choose the rows of a long table."""
         chosen = self._with_context()
-        touched = frozenset(chosen)
+        touched, is_minutes = frozenset(chosen), is_of_meeting(self.found)
         for root in self._roots:
             # In minutes, each item with notes is a matter of its own.
-            if not (is_of_meeting(self.found) and any(item.children for item in root.children)):
+            if not (is_minutes and any(item.children for item in root.children)):
                 chosen.update(self._list(root, touched, WHOLE_WORDS))
         for rows in self._tables():
             if not touched.isdisjoint(rows):

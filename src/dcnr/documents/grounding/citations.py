@@ -64,9 +64,13 @@ class Evidence:
         introduction = previous = list[Word]()
         for start, end in excerpt.spans:
             sentence = passage.text[start:end]
-            own, is_item = list(_words(sentence, start)), ITEM.match(sentence)
-            self._statements.append(own + (introduction if is_item else previous if continues(sentence) else []))
-            introduction, previous = introduction if is_item else own, own
+            own = list(_words(sentence, start))
+            if ITEM.match(sentence):
+                self._statements.append(own + introduction)
+            else:
+                self._statements.append(own + previous if continues(sentence) else own)
+                introduction = own
+            previous = own
         self._stems = self._label | {word.stem for word in chain(*self._statements)}
 
     def support(self, claim: Sequence[Word]) -> list[Span]:
