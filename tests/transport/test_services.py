@@ -475,18 +475,31 @@ async def test_an_upload_that_is_refused_or_not_needed_before_its_end_says_so() 
         assert service.data.objects == {_shard(data): data}
 
 
+async def _send_object(service, size, data, key="k"):
+    """Returns the replies to one call that announces ``size`` bytes, and sends ``data``."""
+    async with grpc.aio.insecure_channel(service.address, [("grpc.enable_http_proxy", 0)]) as channel:
+        call = channel.stream_stream(
+            "/dcnr.v1.Data/SendObject",
+            services_pb2.PutChunk.SerializeToString,
+            services_pb2.ObjectProgress.FromString,
+        )
+        chunks = [services_pb2.PutChunk(key=key, size=size, upload="u"), services_pb2.PutChunk(data=data)]
+        return [reply async for reply in call(iter(chunks))]
+
+
+async def test_an_upload_that_is_shorter_than_announced_is_only_stored_with_its_rest() -> None:
+    data = b"0123456789"
+    async with serving() as service:
+        replies = await _send_object(service, len(data), data[:9], _shard(data))
+        assert (any(reply.stored for reply in replies), service.data.objects) == (False, {})
+        replies = await _send_object(service, len(data), data[9:], _shard(data))
+        assert (replies[-1].stored, service.data.objects) == (True, {_shard(data): data})
+
+
 @pytest.mark.parametrize(("size", "came"), [(10, 11), (-1, 0), (9 << 30, 1)])
 async def test_an_upload_that_exceeds_its_announced_size_or_the_limit_is_refused(size: int, came: int) -> None:
     async with serving() as service:
-        async with grpc.aio.insecure_channel(service.address, [("grpc.enable_http_proxy", 0)]) as channel:
-            call = channel.stream_stream(
-                "/dcnr.v1.Data/SendObject",
-                services_pb2.PutChunk.SerializeToString,
-                services_pb2.ObjectProgress.FromString,
-            )
-            chunks = [services_pb2.PutChunk(key="k", size=size, upload="u"), services_pb2.PutChunk(data=bytes(came))]
-            replies = [reply async for reply in call(iter(chunks))]
-            assert "announced" in replies[-1].reason
+        assert "announced" in (await _send_object(service, size, bytes(came)))[-1].reason
         assert service.data.objects == {}
 
 
