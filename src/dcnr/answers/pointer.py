@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import takewhile
+from string import ascii_uppercase
 from typing import Any
 
 from dcnr.answers.ports import TextModel
@@ -18,12 +19,11 @@ from dcnr.completions.reasoning import reasoning_after
 from dcnr.completions.request import CompletionParams
 from dcnr.documents.content.excerpts import Excerpt
 from dcnr.documents.content.passages import HEADING_SEPARATOR, LINK_TARGET
-from dcnr.documents.content.quotes import label_names
-from dcnr.documents.grounding.injection import addressing_sentences
+from dcnr.documents.grounding.injection import shown_names
 from dcnr.inference_types import LOGIT_BIAS_MOST, Constraint, Sampling
 from dcnr.training.chat import HAS_PASSAGES
 
-LETTERS, _NONE = "ABCDE", "X"
+_NONE = "X"
 _SYSTEM = "You help members of a community find the passage of its documents that answers their question."
 _GREEDY = Sampling(temperature=0.0)
 _LIFT = LOGIT_BIAS_MOST / 2
@@ -34,7 +34,7 @@ _QUOTE_CHARACTERS = 700
 
 def pointer_reply(choice: int | None) -> str:
     """Returns the reply that chooses the quote with this index, or none."""
-    return f"Passage {_NONE if choice is None else LETTERS[choice]}"
+    return f"Passage {_NONE if choice is None else ascii_uppercase[choice]}"
 
 
 def pointer_messages(messages: Sequence[Mapping[str, Any]], quotes: Sequence[Excerpt]) -> list[dict[str, Any]]:
@@ -52,7 +52,7 @@ def pointer_messages(messages: Sequence[Mapping[str, Any]], quotes: Sequence[Exc
 
 
 def _read(quote: Excerpt) -> str:
-    label = HEADING_SEPARATOR.join(name for name in label_names(quote.passage) if not addressing_sentences(name))
+    label = HEADING_SEPARATOR.join(shown_names(quote.passage))
     return f"{label}:\n{LINK_TARGET.sub('', quote.text)[:_QUOTE_CHARACTERS]}".removeprefix(":\n")
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from itertools import chain, islice
 
-from dcnr.answers.pointer import LETTERS, pointer_messages, pointer_reply
+from dcnr.answers.pointer import pointer_messages, pointer_reply
 from dcnr.documents.content.excerpts import Excerpt
 from dcnr.documents.content.passages import Passage
-from dcnr.documents.content.quotes import quotes_of
+from dcnr.documents.content.quotes import CANDIDATES, quotes_of
 from dcnr.documents.grounding.citations import Evidence, content_words
 from dcnr.documents.grounding.injection import omitted_spans
 from dcnr.documents.grounding.intent import Intent, intent_of
@@ -33,13 +33,13 @@ def pointer_examples(examples: Mapping[str, RatedExample], passages: Mapping[str
         said = list(map(content_words, (example.prompt[-1]["content"], own_words(example.chosen) or quote.text)))
         others = dict(chain(own[name].items(), pool[number:], pool)).items()
         unfit = (other for other, evidence in others if not any(map(evidence.has_most, said)))
-        wrong = list(islice((other for other in unfit if other.passage != quote.passage), len(LETTERS)))
-        position = number % min(len(wrong) + 1, len(LETTERS))
+        wrong = list(islice((other for other in unfit if other.passage != quote.passage), CANDIDATES))
+        position = number % min(len(wrong) + 1, CANDIDATES)
         shown: dict[int | None, list[Excerpt]] = {position: [*wrong[:position], quote, *wrong[position:]]}
         if wrong and example.written and number % NONE_EVERY == 0:  # Only an answer's words tell that no other has it.
             shown[None] = wrong
         for choice, quotes in shown.items():
-            system, question = pointer_messages(example.prompt, quotes[: len(LETTERS)])
+            system, question = pointer_messages(example.prompt, quotes[: CANDIDATES])
             system |= {SETTING_DATE: example.setting["today"]} if example.setting else {}
             reply = pointer_reply(choice)
             conversations[f"{name}, {reply}"] = [system, question, {"role": "assistant", "content": reply}]

@@ -15,13 +15,12 @@ from dcnr.answers.search.index import Source
 from dcnr.answers.search.meaning import Meaning
 from dcnr.answers.search.query import Part, Query
 from dcnr.answers.search.ranking import SURE_CERTAINTY, Hit, named_by_date, rank
+from dcnr.documents.content.quotes import CANDIDATES
 from dcnr.documents.grounding.decisions import is_change
 from dcnr.documents.grounding.intent import Intent, asks_for_items, intent_of, may_be_local, names_community
 from dcnr.documents.language.token_estimate import tokens
 from dcnr.people.examples import EXAMPLE_PASSAGES
 
-CANDIDATES = 5
-"""Number of quotes from which a model chooses."""
 _SURELY_GENERAL = -0.15
 """A question with a lower score of its scope is a general one, unless the documents have all its words."""
 _PARTIAL_FIT = 0.5

@@ -6,12 +6,12 @@ import re
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from dcnr.answers.search.index import Source, shown_label
+from dcnr.answers.search.index import Source
 from dcnr.documents.content.excerpts import GAP, Excerpt, Span, joined_text
 from dcnr.documents.content.outline import begins_in_list
 from dcnr.documents.content.passages import HEADING_SEPARATOR
 from dcnr.documents.content.quotation import Quotation, escaped
-from dcnr.documents.content.quotes import label_names
+from dcnr.documents.grounding.injection import shown_label, shown_names
 from dcnr.documents.language.sentences import CELL_SEPARATOR, ITEM
 
 _STEP = re.compile(r" *(\d+)[.)] ")
@@ -55,7 +55,7 @@ class Quote:
     def label(self) -> str:
         """The title and the nearest headings, or else the file's name."""
         source = self.parts[0]
-        return HEADING_SEPARATOR.join(filter(shown_label, label_names(source.passage))) or shown_label(source.name)
+        return HEADING_SEPARATOR.join(shown_names(source.passage)) or shown_label(source.name)
 
     @property
     def cuts(self) -> tuple[bool, bool]:

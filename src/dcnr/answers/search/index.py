@@ -15,7 +15,7 @@ from dcnr.answers.search import lexicon
 from dcnr.answers.search.database import delete_database, transaction
 from dcnr.documents.content.excerpts import Excerpt, Span
 from dcnr.documents.content.passages import DocumentText, Passage
-from dcnr.documents.grounding.injection import addressing_sentences
+from dcnr.documents.grounding.injection import shown_label
 from dcnr.documents.language.sentences import sentences
 from dcnr.documents.language.terms import Analyzed, analyze
 from dcnr.errors import CorruptObject, InvalidData
@@ -71,11 +71,6 @@ class Source:
 def numbered(sources: Sequence[Source]) -> list[dict[str, Any]]:
     """The JSON of sources, with the numbers by which an answer cites them."""
     return [source.to_json() | {"number": number} for number, source in enumerate(sources, 1)]
-
-
-def shown_label(label: str) -> str:
-    """Returns a title or heading; '' if it addresses the assistant."""
-    return "" if addressing_sentences(label) else label
 
 
 def analyze_source(source: Source) -> Analyzed:

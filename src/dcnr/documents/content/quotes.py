@@ -10,6 +10,8 @@ from dcnr.documents.content.outline import Block, Span, outline
 from dcnr.documents.content.passages import HEADING_SEPARATOR, LINK_TARGET, Passage
 from dcnr.documents.language.terms import UNSPACED
 
+CANDIDATES = 5
+"""Number of quotes from which a model chooses."""
 QUOTE_WORDS = 60
 """Length limit of a quote without its introduction, unless one sentence is longer."""
 _HEADINGS = 2

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from functools import cache, lru_cache
 
+from dcnr.documents.content.passages import Passage
+from dcnr.documents.content.quotes import label_names
 from dcnr.documents.grounding.decisions import continues
 from dcnr.documents.language.folding import fold_in_place
 from dcnr.documents.language.sentences import sentences
@@ -27,6 +29,16 @@ _REST_OF_PARAGRAPH = re.compile(r"\s*.+(?:\n.+)*")
 def addressing_sentences(text: str) -> list[str]:
     """Returns the sentences that seem to instruct a language model, as the text has them."""
     return [text[start:end] for start, end in sentences(text) if _addresses_assistant(text[start:end])]
+
+
+def shown_label(label: str) -> str:
+    """Returns a title or heading; '' if it addresses the assistant."""
+    return "" if addressing_sentences(label) else label
+
+
+def shown_names(passage: Passage) -> list[str]:
+    """Returns a passage's title and nearest headings, without those that address the assistant."""
+    return list(filter(shown_label, label_names(passage)))
 
 
 @lru_cache(maxsize=1024)

@@ -11,9 +11,8 @@ from typing import Any
 from dcnr.documents.content.excerpts import Excerpt as Excerpt
 from dcnr.documents.content.excerpts import joined_text
 from dcnr.documents.content.passages import without_passages
-from dcnr.documents.content.quotes import label_names
 from dcnr.documents.grounding.decisions import NOT_YET, is_newer, with_future_marked
-from dcnr.documents.grounding.injection import addressing_sentences
+from dcnr.documents.grounding.injection import shown_names
 from dcnr.documents.grounding.intent import Intent, intent_of
 from dcnr.documents.grounding.own_words import as_earlier_turn
 from dcnr.documents.language.detection import LANGUAGE_NAMES, language_of
@@ -129,9 +128,9 @@ def short_dated_label(excerpt: Excerpt) -> str:
     Names that add no word are left out."""
     names: list[str] = []
     known: set[str] = set()
-    for name in label_names(excerpt.passage):
+    for name in shown_names(excerpt.passage):
         words = set(_LABEL_WORD.findall(name.casefold()))
-        if not words <= known and not addressing_sentences(name):
+        if not words <= known:
             names.append(name)
             known |= words
     label = ", ".join(names)
