@@ -88,6 +88,7 @@ def question_set(folder, *rows):
     return folder
 
 
+MEETING = "All members of our club meet in the old school by the river every {} at seven."
 TICKET = {"kind": "fact", "question": "What does a ticket cost?", "needs": [["4 Euros"]], "right": "4", "wrong": "5"}
 SAUNA = {"kind": "unanswerable", "question": "Is there a sauna in our pool?", "needs": [], "split": "test"}
 
@@ -133,6 +134,18 @@ def test_the_ranges_of_a_community_become_a_set_that_tells_valid_from_outdated(t
     assert (converted.documents / "2024" / "März.md").read_text("utf-8").endswith(new)
     as_read = [re.sub(r"</?b>|\*", "", text) for text in (new, old, new.replace("450", "999"))]
     assert [changed.grade(quoted(text)) for text in as_read] == ["right", "wrong", "related"]
+
+
+@pytest.mark.parametrize(
+    ("new", "old"),
+    [
+        ("Fee: 20 €", "Fee: 200 €"),
+        (MEETING.format("Thursday"), MEETING.format("Monday")),
+    ],
+)
+def test_an_outdated_wording_that_differs_in_one_word_is_wrong(tmp_path, new, old):
+    (one,) = question_sets(question_set(tmp_path, TICKET | {"needs": [[new]], "outdated": [old]}))
+    assert [one.questions[0].grade(quoted(text)) for text in (new, old)] == ["right", "wrong"]
 
 
 def test_a_malformed_question_is_named_by_its_line(tmp_path):

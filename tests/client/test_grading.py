@@ -62,4 +62,5 @@ def test_an_unsure_answer_with_the_right_quote_is_right():
 
 
 def test_a_negation_is_found_in_any_sentence():
-    assert quoted("Cats are welcome. Dogs are not allowed.").grade("Are dogs allowed?", ["No"]) == "right"
+    quote = quoted("Cats are welcome. Dogs are not allowed.")
+    assert [quote.grade("Are dogs allowed?", [expected]) for expected in ("No", "Yes")] == ["right", "related"]

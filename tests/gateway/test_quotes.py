@@ -105,8 +105,8 @@ async def test_an_example_refers_to_its_quotes_and_has_none_of_their_text():
     assert b"poisonous" not in example.to_bytes()
     assert RatedExample.from_bytes(example.to_bytes()).to_json()["quotation"] == reply["quotation"]
     saying = "Our founder said:\n\n> Row together.\n\n— Anna Berg"
-    for chosen, kept in (f"{text}\nNever alone.", "\nNever alone."), (saying, saying):
-        assert RatedExample.from_json(given | {"chosen": chosen}).without_quoted_text().chosen.endswith(kept)
+    for chosen, kept in (f"{text}\nNever alone.", f"{reply['lead_in']}\nNever alone."), (saying, saying):
+        assert RatedExample.from_json(given | {"chosen": chosen}).without_quoted_text().chosen == kept
     with pytest.raises(InvalidData, match="own passages"):
         RatedExample.from_json(given | {"passages": ids[:1], "excerpts": []})
 

@@ -9,7 +9,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from dcnr.client.evaluation.matching import declines, matches
+from dcnr.client.evaluation.matching import declines, is_yes_or_no, matches
 from dcnr.documents.content.passages import LINK_TARGET
 from dcnr.documents.grounding.intent import asks_for_items
 from dcnr.documents.language.terms import UNSPACED
@@ -46,7 +46,12 @@ class GatewayAnswer:
         """Returns one of :data:`RESULTS`. ``expected``: alternative answers; none if the documents do not say."""
         if all(map(declines, expected)):
             return self.grade_unanswerable()
-        return self.grade_by(partial(_matches_any, question, expected), asks_for_list=asks_for_items(question))
+        return self.grade_by(partial(self._matches, question, expected), asks_for_list=asks_for_items(question))
+
+    def _matches(self, question: str, expected: Sequence[str], text: str) -> bool:
+        """Whether a text has one of the answers. A quote says yes or no in one sentence, because its others may be about anything."""
+        may_affirm = self.generated or not _SENTENCE_END.search(text)
+        return any(matches(question, one, text) for one in expected if may_affirm or not is_yes_or_no(one))
 
     def grade_unanswerable(self) -> str:
         return RIGHT if self.unsure else WRONG if self.generated else RELATED
@@ -76,10 +81,6 @@ class GatewayAnswer:
                 texts.append(text[: words[-1].start()] if len(words) > words_left else text)
             words_left = max(words_left - len(words), 0)
         return "\n".join(texts)
-
-
-def _matches_any(question: str, expected: Sequence[str], text: str) -> bool:
-    return any(matches(question, alternative, text) for alternative in expected)
 
 
 def _plain(markdown: str) -> str:

@@ -156,8 +156,9 @@ def _answers(questions: QuestionSet, searcher: _Contender, models: Mapping[str, 
         name = f"{questions.name}, {side}"
         answerable = [row for row, question in zip(rows, asked, strict=True) if question.needs]
         unanswerable = [row for row in rows if row["kind"] == UNANSWERABLE]
+        graded = [row for row in answerable if row["result"]]
         for result in RESULTS:
-            yield _count(f"{name}: {result}", answerable, "result", result)
+            yield _count(f"{name}: {result}", graded, "result", result)
         yield _count(f"{name}: generated for questions about the community", answerable + unanswerable, "generated")
         if side != _SEARCH:
             yield _count(f"{name}: unsure among right", [row for row in answerable if row["result"] == RIGHT], "unsure")

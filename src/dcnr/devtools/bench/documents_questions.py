@@ -59,8 +59,14 @@ class Question:
             return reply.grade_unanswerable()
         if not reply.generated:
             asks_for_list = self.kind in _LIST_KINDS or asks_for_items(self.text)
-            return reply.grade_by(self.has_evidence, self._is_wrong, asks_for_list=asks_for_list)
+            return reply.grade_by(self._is_right, self._is_wrong, asks_for_list=asks_for_list)
         return reply.grade_by(partial(_matches, self.right), self._is_wrong) if self.right or reply.unsure else ""
+
+    def _is_right(self, text: str) -> bool:
+        """Whether a text has the evidence, and word for word if it has an outdated wording, which may differ in one word."""
+        if any(_has_exactly(text, wording) for wording in self.outdated):
+            return all(any(_has_exactly(text, wording) for wording in part) for part in self.needs)
+        return self.has_evidence(text)
 
     def _is_wrong(self, text: str) -> bool:
         return _matches(self.wrong, text) or any(_has(text, wording) for wording in self.outdated)
@@ -110,9 +116,19 @@ def _matches(pattern: str, text: str) -> bool:
     return bool(pattern and re.search(pattern, text, re.IGNORECASE))
 
 
+def _words(text: str) -> list[str]:
+    return _NO_LETTERS.sub(" ", text.casefold()).split()
+
+
+def _has_exactly(text: str, wording: str) -> bool:
+    """Whether a text has the letters and digits of a wording, and no further digit at its ends."""
+    characters = " ?".join("".join(_words(wording)))
+    return bool(re.search(rf"(?<!\d){characters}(?!\d)", " ".join(_words(text))))
+
+
 def _has(text: str, wording: str) -> bool:
-    wanted, given = (_NO_LETTERS.sub(" ", words.casefold()).split() for words in (wording, text))
-    if "".join(wanted) in "".join(given):
+    if _has_exactly(text, wording):
         return True
-    count, missing = len(set(wanted)), set(wanted).difference(given)
+    wanted = set(_words(wording))
+    count, missing = len(wanted), wanted.difference(_words(text))
     return count >= _LONG_WORDS and 1 - len(missing) / count >= _SHARED_WORDS and not any(map(str.isdigit, missing))
