@@ -76,10 +76,10 @@ async def test_an_organizer_trains_cancels_closes_promotes_and_rolls_back(langua
         await shows(page, text("training.canceled"))
 
         assert (server.overview["training"]["home_links"], await page.get_by_role("radio").count()) == (False, 0)
-        offer = {"expected_s": 2400, "home_links": {"total_s": 600, "pays": True, "left_out": 2}}
+        offer = {"expected_s": 2400, "home_links": {"total_s": 600, "pays": True}}
         await page.route("**/organize/model/forecast", lambda route: route.fulfill(json=offer))
         await page.reload()
-        await shows(page, text("training.links_home_pays"), text("training.links_left_out", count=2))
+        await shows(page, text("training.links_home_pays"))
         assert await page.get_by_role("radio", name=ten_minutes.replace("10", "40")).is_checked()
         await page.get_by_role("radio", name=f"{text('training.links_home')}: {ten_minutes}").check()
         await shows(page, text("training.predicted", time=ten_minutes))

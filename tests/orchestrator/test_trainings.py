@@ -27,7 +27,7 @@ OPEN = m.OpenVote(candidate="v1", quota=20, training=1)
 class Server(Orchestrator):
     """An orchestrator to which a PNode is connected, whose ``operator`` trusts it; ``None`` = there is no PNode."""
 
-    def __init__(self, objects, operator="operator", features=tuple(FEATURES)):
+    def __init__(self, objects, operator="operator"):
         super().__init__(objects)
         self.trainings = self._machine._clients.people.trainings
         pnode = SimpleNamespace(
@@ -37,7 +37,7 @@ class Server(Orchestrator):
             person="",
             invite="",
             descriptor=SimpleNamespace(peer="pnode"),
-            capabilities=SimpleNamespace(features=features),
+            capabilities=SimpleNamespace(features=tuple(FEATURES)),
         )
         nodes = {} if operator is None else {"pnode": pnode}
         self.trainings._effects = Connected(self.trainings._effects, nodes)
@@ -105,10 +105,9 @@ def overtaken(by):
     return {"outcome": "overtaken", "by": by}
 
 
-def test_home_links_are_a_recorded_choice_that_needs_a_trusted_pnode_of_this_version():
+def test_home_links_are_a_recorded_choice():
     objects, server = club("When?")
     request = m.RequestTraining(id="first", home_links=True)
-    assert Server(objects, features=()).organize(request).reason_code == "trusted_too_old"
     assert server.organize(request) == DONE
     assert Server(objects).overview["training"]["home_links"] is True
 

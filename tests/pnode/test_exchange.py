@@ -22,7 +22,7 @@ class Sender:
         self.out: list[Effect] = []
         self.exchange = ShardExchange(contributor, Ids(), self.out, Flows(), 2)
 
-    def order(self, destinations: str, grant: str = "", grants: tuple[str, ...] = ()) -> None:
+    def order(self, destinations: str, grant: str = "") -> None:
         """One shard for each letter, in this order. The letter names the destination."""
         send = tuple(
             m.Transfer(
@@ -34,7 +34,7 @@ class Sender:
             )
             for number, name in enumerate(destinations)
         )
-        self.exchange.follow(m.Exchange(session=SESSION, epoch=Epoch(1), number=len(send), send=send, grants=grants))
+        self.exchange.follow(m.Exchange(session=SESSION, epoch=Epoch(1), number=len(send), send=send))
 
     def running(self) -> list[Upload]:
         return [each for each in self.out if isinstance(each, Upload) and self.exchange.owns(each.id)]

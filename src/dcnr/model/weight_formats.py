@@ -52,11 +52,6 @@ class WeightFormat:
     def activation_bytes(self) -> int:
         return {"int16": 2, "float32": 4}[self.activation_dtype]
 
-    @property
-    def always_paged(self) -> bool:
-        """Whether every PNode that serves the format has a paged KV cache. Those that announce no format have none."""
-        return bool(self.feature)
-
     def matrix_bytes(self, rows: int, width: int, tensor_type: str = "") -> int:
         """Returns the size of a packed matrix, which keeps any GGUF ``tensor_type``: whole panels and groups, and a float32 scale and
         offset for each column."""

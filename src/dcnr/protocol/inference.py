@@ -106,7 +106,7 @@ class FollowReplicas(Message):
     target: str
     """Name of the weights to serve: a release, ``current``, a session, ``SESSION@STEP`` or a model."""
     precision: str = ""
-    """The weight format; '' = int8, or fp16 if only older PNodes can serve the model."""
+    """The weight format; '' = the default."""
     avoid: tuple[PeerId, ...] = ()
     """PNodes that have not answered this client, although the orchestrator may reach them."""
     replicas: int = 0

@@ -92,7 +92,7 @@ class Exchange(Message):
     """Shards that others have sent to this PNode, and that it can delete. Each is listed only once."""
     compare: tuple[Comparison, ...] = ()
     grants: tuple[str, ...] = ()
-    """Upload grants of shards for this PNode whose senders are too old to present them. Each retry of an upload lists its grant again."""
+    """Unused: the sender of a shard presents its upload grant itself."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -255,11 +255,8 @@ class ServedModels:
             if self._subscriptions.get((subscription.name, subscription.precision)) is not subscription:
                 return
             newest = subscription.next or subscription.served
-            precision = subscription.precision or DEFAULT_FORMAT.name
-            other_precision = newest.weights.precision != precision
-            unfit = newest.failing or other_precision
-            rest_s = 0.0 if newest.weights.released or unfit else limits.serving_renewal_s
-            if self._effects.now - subscription.renewed_at < rest_s or not (other_precision or poll.is_due()):
+            rest_s = 0.0 if newest.weights.released or newest.failing else limits.serving_renewal_s
+            if self._effects.now - subscription.renewed_at < rest_s or not poll.is_due():
                 continue
             try:
                 weights = await self._resolve(subscription.name, subscription.precision, find)

@@ -18,7 +18,6 @@ from dcnr.model.lora import SUFFIX
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.model.shared_base import adapter_sizes
-from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.forecasts import Forecaster
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, room_on, speeds, unfit
@@ -61,22 +60,15 @@ class ModelLayout:
     """The model's declared input length, in tokens."""
     row_bytes: int
     """Bytes of activations per token that go from one stage to the next."""
-    paged: bool
-    """Whether all PNodes that can serve the model have a paged KV cache. Older ones need an eighth more, and a copy when a sequence grows."""
-
-    def capacity(self, length: int) -> int:
-        """The KV cache that a stage needs for one sequence of ``length``, in tokens."""
-        return kv_capacity(length) if self.paged else length * 9 // 8 + 128
 
     def cached(self, parts: int, limits: Limits) -> int:
-        """Least KV cache size of each of ``parts`` stages, in tokens: a long sequence per stage, as older PNodes divide it evenly."""
-        sequences = parts if self.paged else parts + 1
-        tokens = sequences * self.capacity(min(self.declared, limits.serving_positions_least))
+        """Least KV cache size of each of ``parts`` stages, in tokens: a long sequence per stage."""
+        tokens = parts * kv_capacity(min(self.declared, limits.serving_positions_least))
         return max(tokens, parts * _STAGE_SLOTS * TOKENS_PER_SLOT) if self.sequence[-1] else tokens
 
     def context(self, parts: int, cached: int) -> int:
         """The longest sequence for which each of ``parts`` stages has room in a KV cache of ``cached`` tokens."""
-        return cached // parts // KV_PAGE * KV_PAGE if self.paged else ((cached // (parts + 1) - 128) * 8 + 7) // 9
+        return cached // parts // KV_PAGE * KV_PAGE
 
     def cache(self, first: int, last: int) -> CacheCost:
         copied = (users[0] for users in self.shared if users[0] < first and any(first <= at < last for at in users))
@@ -138,7 +130,6 @@ def layout_of(network: Network, precision: str, trained: Network | None = None) 
         shared=tuple(tuple(indexes) for indexes in users.values() if len(indexes) > 1),
         sequence=tuple(accumulate((state_bytes(network, precision, "sequence", (v,)) for v in vnodes), initial=0)),
         declared=declared_length(network.definition),
-        paged=WEIGHT_FORMATS[precision].always_paged,
     )
 
 
@@ -331,7 +322,7 @@ def split_at(
         cache = layout.cache(first, last)
         capacities.append(cache.tokens(cache.bytes(cached) + spare_bytes))
     context = min(layout.context(len(rooms), min(capacities)), need.memory.longest)
-    positions = len(rooms) * layout.capacity(context)
+    positions = len(rooms) * kv_capacity(context)
     if layout.sequence[-1]:  # The number of slots follows from the KV cache, however short the context is.
         positions = max(positions, min(*capacities, ALL_SLOTS_TOKENS))
     return Split(parts=tuple(parts), context=context, positions=positions)

@@ -25,7 +25,6 @@ from dcnr.people.trainings import ACTIVE, CANCELED, NONCE_PREFIX, SESSION_SUFFIX
 from dcnr.people.votes import QUOTA, WON, Votes
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
-from dcnr.training.recipe import HOME_LINKS
 from dcnr.trust.expiry import NO_TRUSTED_PNODE
 
 PREPARING, TRAINING, RECOVERING, OPENING = "preparing", "training", "recovering", "opening"
@@ -99,7 +98,7 @@ class Trainings:
         id, home_links = message.id, message.home_links
         if not (id.isascii() and id.isalnum() and len(id) <= _ID_CHARACTERS):
             raise UsageError(f"expected an id of 1 to {_ID_CHARACTERS} letters and digits")
-        obstacle = await self._obstacle(home_links=home_links)
+        obstacle = await self._obstacle()
 
         def decide(votes: Votes) -> Decision:
             if any(training.id == id for training in votes.trainings):
@@ -115,7 +114,7 @@ class Trainings:
 
         return await self._votes.act(decide)
 
-    async def _obstacle(self, *, home_links: bool = False) -> DCNRError | None:
+    async def _obstacle(self) -> DCNRError | None:
         """Why no training can start; ``None`` = one can."""
         await self._releases.fresh()
         current, votes = self._releases.named(CURRENT), await self._votes.fresh()
@@ -134,11 +133,8 @@ class Trainings:
             return Refused("a candidate of the same examples has had its vote", reason_code="no_new_examples")
         if not nodes:
             return Refused("no PNode is connected", reason_code="no_training_machine")
-        trusted = [node for node in nodes if trusts(self._effects, node)]
-        if not trusted:
+        if not any(trusts(self._effects, node) for node in nodes):
             return Refused(NO_TRUSTED_PNODE, reason_code="no_trusted_trainer")
-        if home_links and not any(HOME_LINKS in node.capabilities.features for node in trusted):
-            return Refused("all trusted PNodes are too old for --links home", reason_code="trusted_too_old")
         return None
 
     def _free_name(self, votes: Votes) -> str:

@@ -45,10 +45,6 @@ export default {
     en: "It trains a smaller adapter, which later versions keep.",
     de: "Es trainiert einen kleineren Adapter, den spätere Versionen behalten.",
   },
-  "training.links_left_out": {
-    en: "Machines whose DCNR is too old for it are left out: {count}.",
-    de: "Rechner, deren DCNR dafür zu alt ist, bleiben außen vor: {count}.",
-  },
   "training.start": { en: "Train and open the vote", de: "Trainieren und abstimmen lassen" },
   "training.start_help": {
     en:
@@ -199,10 +195,6 @@ export default {
   "failure.no_training_machine": {
     en: "No machine is connected. Ask a volunteer to switch one on.",
     de: "Kein Rechner ist verbunden. Bitte Freiwillige, einen einzuschalten.",
-  },
-  "failure.trusted_too_old": {
-    en: "The trusted machines need a newer DCNR for this method. Choose the standard one.",
-    de: "Die vertrauenswürdigen Rechner brauchen für dieses Verfahren ein neueres DCNR. Wähle das Standardverfahren.",
   },
   "failure.no_trusted_trainer": {
     en: "A training needs a trusted machine, and none is connected. Ask whoever runs the server.",

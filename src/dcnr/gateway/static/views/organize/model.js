@@ -70,8 +70,7 @@ function Links({ forecast: { expected_s, home_links }, isHome, onChange }) {
       ${choice(true, t("training.links_home"), home_links.total_s)}
       <p class="muted note">
         ${home_links.pays ? t("training.links_home_pays") : t("training.links_home_needless")}${" "}
-        ${home_links.lowers_rank && t("training.links_lower_rank")}${" "}
-        ${home_links.left_out > 0 && t("training.links_left_out", { count: home_links.left_out })}
+        ${home_links.lowers_rank && t("training.links_lower_rank")}
       </p>
     </div>`;
 }
