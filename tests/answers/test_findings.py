@@ -92,6 +92,25 @@ async def test_a_later_quote_only_displaces_the_models_choice_if_it_may_contradi
     assert [(quote["date"], quote["chosen"]) for quote in shown] == [("2024", True), ("2026-11-05", False)]
 
 
+@pytest.mark.parametrize("choice", [None, Choice(0, is_sure=True), Choice(0, is_sure=False)])
+async def test_a_later_mention_follows_although_it_has_no_figure_and_no_wording_of_a_change(tmp_path, choice):
+    store, first = Store(**CLUB), "Our Minecraft server runs day and night, and the server is open to all."
+    store.add("old", first, heading="Minecraft server", date="2021-01-13")
+    store.add("new", "Jens pulled the plug on Minecraft.", date="2022-02-27")
+    store.add("newest", "The bar is open at night.", date="2023-02-25")
+    (found,) = await find(store, tmp_path, "Is the Minecraft server open?")
+    assert (texts(found, choice), relations(found, choice)) == (
+        [first, "Jens pulled the plug on Minecraft."],
+        ["", "later"],
+    )
+
+
+async def test_a_question_of_unclear_language_gets_the_lead_in_in_that_of_its_quote(tmp_path):
+    (found,) = await find(Store(rules="Der Schlüssel ist in der Küche, und nicht im Flur."), tmp_path, "Schlüssel?")
+    lead_ins = {language: quoted_reply(found.candidates, None, language).text for language in ("", "de", "en")}
+    assert lead_ins[""] == lead_ins["de"] != lead_ins["en"]
+
+
 @pytest.mark.parametrize("name", ["minutes", "invitation"])
 async def test_of_minutes_only_the_item_with_all_its_notes_is_quoted(tmp_path, name):
     store, notes = (

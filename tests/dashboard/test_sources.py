@@ -105,7 +105,7 @@ async def quotes(tab, model):
     model.points = "XB"
     await joins(tab, "Retry")
     await shows(answer, "I could not find a sure answer", "Submit the question")
-    assert await lines(answer.locator(".tags > *, mark")) == ["Earlier"]
+    assert await lines(answer.locator("blockquote, .tags > *, mark")) == [SPA]
 
     # The page keeps a quote that the gateway's answer lacks.
     other = await searched(page, "Who is the treasurer?")

@@ -89,7 +89,7 @@ class Model:
 
     says: str | Sequence[int] = "Hello, world!"
     points: str = ""
-    """The pointer's letters in the order of its preference: "XB" is not sure, and then takes B. '' = it cannot point."""
+    """The pointer's letters in the order of its preference: "XB" takes X, or B if X is not offered. '' = it cannot point."""
     context: int = 256
     chat_template: str = ""
     generation: Mapping[str, Any] = field(default_factory=dict)

@@ -67,7 +67,7 @@ def test_the_sampler_replies_with_a_letter_exactly_if_that_leads_by_the_bias(bia
     [
         ("A", "documents", FOUND, ["pool"]),
         ("B", "documents", FOUND, ["library", "pool"]),
-        ("XB", "declined", NOT_SURE, ["library", "pool"]),
+        ("XB", "declined", NOT_SURE, ["pool"]),
     ],
 )
 async def test_the_models_choice_is_quoted_in_every_form_of_response(points, kind, lead_in, names):
@@ -93,7 +93,7 @@ async def test_the_models_choice_is_quoted_in_every_form_of_response(points, kin
         cited = [(citation["title"], text[citation["start_index"] : citation["end_index"]]) for citation in citations]
         assert cited == list(zip(names, ("[1]", "[2]"), strict=False))
     assert chunks[0]["event"]["data"]["document"] == [source["excerpt"] for source in whole["sources"]]
-    assert (len(model.pointed), model.asked, whole["usage"]["total_tokens"]) == (4 * len(points), [], 0)
+    assert (len(model.pointed), model.asked, whole["usage"]["total_tokens"]) == (4, [], 0)
 
 
 @pytest.mark.parametrize(

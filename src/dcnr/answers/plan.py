@@ -22,10 +22,10 @@ from dcnr.documents.content.passages import Passage
 from dcnr.documents.grounding.own_words import without_citations
 from dcnr.documents.language.detection import asked_language
 
-_NONE_BIAS = 3.5
-"""Logit bias of the reply that no quote answers. It only chooses the lead-in."""
-_SCORE_BIAS = 2.0
-"""Logit bias of a quote for each unit of its score in the search, relative to the best."""
+_NONE_BIAS = 3.0
+"""Logit bias of the reply that no quote answers. The search's quotes are shown all the same."""
+_SCORE_BIAS = 4.0
+"""Logit bias of a quote for each unit of its score in the search, relative to the best. A weak model then follows the search."""
 
 _UNCONFIRMED_BIAS = 2.0
 """Logit bias of the reply that a similar correction does not answer."""
@@ -112,9 +112,8 @@ class Planner:
         token = await asker.ask(model, pointer.completion(biases | {None: _NONE_BIAS}))
         if token is None:
             return None
-        if (chosen := pointer.choice(token)) is None:  # The prefix cache has the prompt, so this costs one more token.
-            token = await asker.ask(model, pointer.completion(biases))
-            return Choice(pointer.choice(token) or 0, is_sure=False)
+        if (chosen := pointer.choice(token)) is None:  # An unsure model chooses no better than the search.
+            return Choice(0, is_sure=False)
         marked = await leading_sentence(self.library, findings.question, candidates[chosen].found)
         return Choice(chosen, is_sure=True, marked=marked)
 

@@ -11,7 +11,8 @@ from dcnr.answers.quotes.quote import Quote, Sentence
 from dcnr.answers.quotes.reply import Reply
 from dcnr.answers.quotes.versions import Standing, may_contradict
 from dcnr.answers.search.index import Source
-from dcnr.documents.language.detection import reply
+from dcnr.documents.grounding.decisions import is_newer
+from dcnr.documents.language.detection import language_of, reply
 from dcnr.people.examples import EXAMPLE_PASSAGES
 
 _CLEAR_LEAD = 0.35
@@ -32,6 +33,8 @@ class Candidate:
     found: Source
     """The quote as search has found it."""
     score: float
+    has_keywords: bool
+    """Whether it has enough of the question's keywords to be about the same matter."""
     versions: Sequence[Version]
     """The completed quote and its other version, the valid one first."""
 
@@ -46,13 +49,16 @@ class Choice:
 
 
 def quoted_reply(candidates: Sequence[Candidate], choice: Choice | None, language: str) -> Reply:
-    """Returns the answer from candidates, given with the search's best first. ``choice``: ``None`` = no model was asked."""
+    """Returns the answer from candidates, given with the search's best first. ``choice``: ``None`` = no model was asked.
+    ``language``: the question's; '' = it is unclear, and that of the best quote is taken."""
     if not candidates:
         return Reply(reply("declined", language), (), (), language)
     best, chosen = candidates[0], candidates[choice.index if choice else 0]
+    language = language or language_of(best.found.excerpt.text)
     versions = _joined(chosen.versions, best.versions)
     if chosen is best and len(versions) == 1 and candidates[1:] and best.score - candidates[1].score < _CLEAR_LEAD:
         versions = _joined([*versions, *candidates[1].versions], versions)
+    versions += _later_mention(candidates, versions)
     while len(merged_sources(source for version in versions for source in version.quote.sources)) > EXAMPLE_PASSAGES:
         versions.pop()
     quotes = [version.quote for version in versions]
@@ -87,6 +93,17 @@ def _joined(chosen: Sequence[Version], searched: Sequence[Version]) -> list[Vers
     if any(_may_overrule(below, above) for above, below in combinations(joined, 2)):
         joined.sort(key=lambda version: version.standing or (), reverse=True)
     return joined
+
+
+def _later_mention(candidates: Sequence[Candidate], shown: Sequence[Version]) -> list[Version]:
+    """Returns the best quote on the same matter that is later than all that is shown, if there is one.
+
+    It may end or change the matter in any words, or only mention it. So it neither leads nor stays hidden."""
+    if not (shown[0].standing and shown[0].quote.date):
+        return []
+    newest = max(version.quote.date for version in shown)
+    versions = (version for candidate in candidates if candidate.has_keywords for version in candidate.versions)
+    return [version for version in versions if is_newer(version.quote.date, newest)][:1]
 
 
 def _may_overrule(version: Version, other: Version) -> bool:

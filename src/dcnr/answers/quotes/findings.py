@@ -88,7 +88,7 @@ class Search:
         for hit, section in best:
             whole = section.whole(query.leading.keywords)
             shown = [Version(whole, None)] if hit.source.document in named else self._versions(hit, whole, versions)
-            candidates.append(Candidate(section.found, hit.score, shown))
+            candidates.append(Candidate(section.found, hit.score, self._fit(hit) >= 1, shown))
         first = [source for version in candidates[0].versions for source in version.quote.sources] if candidates else []
         return Findings(_excerpts(best[1:], intent, first), candidates, query.leading)
 
