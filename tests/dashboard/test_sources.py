@@ -351,4 +351,8 @@ async def test_answers_quote_at_once_are_explained_and_corrected_and_a_long_conv
         await summarizes_above_many_passages(tab)
         await goes_on_beyond_the_context(tab, model, club)
         await attaches_to_a_bad_answer(tab, club)
+
+
+async def test_a_link_opens_its_passage_also_after_signing_in():
+    async with chat_page(Model(), club := Club(), viewport={"width": 360, "height": 740}) as tab:
         await opens_a_linked_passage(tab, club)
