@@ -323,7 +323,7 @@ async def opens_a_linked_passage(tab, club):
     assert await linked.inner_text() == rules[50].text
     await page.wait_for_function("scrollY > 0")
     assert 0 < (await linked.bounding_box())["y"] < 740 / 2
-    await shows(tab.page, "Which rules are there?")
+    await shows(tab.page.locator(".message").first, "Which rules are there?")
 
     await page.evaluate("localStorage.removeItem('dcnr-key')")
     await page.context.clear_cookies()
