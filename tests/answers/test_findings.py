@@ -105,10 +105,17 @@ async def test_a_later_mention_follows_although_it_has_no_figure_and_no_wording_
     )
 
 
-async def test_a_question_of_unclear_language_gets_the_lead_in_in_that_of_its_quote(tmp_path):
-    (found,) = await find(Store(rules="Der Schlüssel ist in der Küche, und nicht im Flur."), tmp_path, "Schlüssel?")
-    lead_ins = {language: quoted_reply(found.candidates, None, language).text for language in ("", "de", "en")}
-    assert lead_ins[""] == lead_ins["de"] != lead_ins["en"]
+async def test_of_later_mentions_the_newest_is_shown_and_none_twice(tmp_path):
+    store, rule = Store(**CLUB), "Our Minecraft server is open to all, and the server is free."
+    store.add("rule", rule, heading="Minecraft server", date="2021")
+    store.add("mention", "The Minecraft server was open at the party.", date="2022")
+    store.add("end", "Jens pulled the plug on Minecraft.", date="2024")
+    store.add("mail", "> The Minecraft server is open to all.\n\nThat is over, since Minecraft is gone.", date="2025")
+    for newest in "That is over", "Jens pulled":
+        (found,) = await find(store, tmp_path, "Is the Minecraft server open?")
+        for index in range(len(found.candidates)):
+            assert "".join(texts(found, Choice(index, is_sure=True))).count(newest) == 1
+        store.documents.pop("mail", None)
 
 
 @pytest.mark.parametrize("name", ["minutes", "invitation"])

@@ -63,4 +63,5 @@ def test_an_unsure_answer_with_the_right_quote_is_right():
 
 def test_a_negation_is_found_in_any_sentence():
     quote = quoted("Cats are welcome. Dogs are not allowed.")
-    assert [quote.grade("Are dogs allowed?", [expected]) for expected in ("No", "Yes")] == ["right", "related"]
+    assert [quote.grade("Are dogs allowed?", [expected]) for expected in ("No", "Yes.")] == ["right", "related"]
+    assert quoted("Dogs are allowed. They pay 5 euros.").grade("Are dogs allowed?", ["Yes, for 5 euros"]) == "right"

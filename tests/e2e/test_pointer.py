@@ -90,6 +90,8 @@ async def test_a_ready_replica_points_and_quotes_and_corrections_outlast_it(tmp_
                 await asyncio.to_thread(until, partial(is_pointing, session, asyncio.get_running_loop()))
             async with gateway(local.address, tmp_path / "gateway") as session:
                 with_replica = await ask(session)
+                monkeypatch.setattr("dcnr.answers.plan._NONE_BIAS", -40.0)
+                assert (await ask(session))["answer_type"] == "documents"
                 await correct(net, "Who is the coach?", "Cem is.")
                 local.kill(0)
                 quoted, corrected = await ask(session), await ask(session, "Who is the coach?")
@@ -100,8 +102,8 @@ async def test_a_ready_replica_points_and_quotes_and_corrections_outlast_it(tmp_
     for reply in (quoted, restarted):
         assert (reply["lead_in"], reply["quotes"]) == (SEARCHED, with_replica["quotes"])
     assert corrected["choices"][0]["message"]["content"] == "Cem is."
-    (prompt, _), (_, cached), *_ = pointed
-    assert cached > len(prompt) / 2, "the choice after X continues from the prefix cache"
+    *_, (prompt, _), (_, cached) = pointed
+    assert cached > len(prompt) / 2, "a second token continues from the prefix cache"
     tokenizer = Tokenizer.from_file(str(tmp_path / "model" / "tokenizer.json"))
     assert POOL.text in tokenizer.decode(prompt)
     assert prompt.count(tokenizer.token_to_id(small_qwen3.END)) == 2, "the document's marker ends no message"

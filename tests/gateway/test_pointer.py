@@ -93,7 +93,7 @@ async def test_the_models_choice_is_quoted_in_every_form_of_response(points, kin
         cited = [(citation["title"], text[citation["start_index"] : citation["end_index"]]) for citation in citations]
         assert cited == list(zip(names, ("[1]", "[2]"), strict=False))
     assert chunks[0]["event"]["data"]["document"] == [source["excerpt"] for source in whole["sources"]]
-    assert (len(model.pointed), model.asked, whole["usage"]["total_tokens"]) == (4, [], 0)
+    assert (len(model.pointed), model.asked, whole["usage"]["total_tokens"]) == (8 if "**" in text else 4, [], 0)
 
 
 @pytest.mark.parametrize(
@@ -248,9 +248,9 @@ async def test_the_pointer_is_as_private_as_the_models_own_words_and_works_durin
         await ask(client, user(QUESTION), guess=True)
         with pytest.raises(Refused, match="vote is open"):
             await ask(client, user(QUESTION), guess=True, logit_bias={"1": 1})
-    pointer, own_words = model.privacies
-    assert (pointer, pointer.audience, bool(pointer.person)) == (own_words, "trusted", True)
-    assert salts[0] == salts[1] != ""
+    pointer, mark, own_words = model.privacies
+    assert (pointer, mark, pointer.audience, bool(pointer.person)) == (own_words, own_words, "trusted", True)
+    assert salts[0] == salts[1] == salts[2] != ""
 
 
 async def test_an_invalid_setting_is_refused_before_the_model_points():
@@ -284,6 +284,22 @@ class Judge(Model):
     def stream(self, params):
         self.points = self.choose(bytes(params.prompt).decode().rpartition("Question: ")[2].partition("\n")[0])
         return super().stream(params)
+
+
+class Hesitant(Model):
+    """Prefers A to X by a logit of 5."""
+
+    def stream(self, params):
+        biases = dict(params.constraint.logit_bias)
+        self.points = "X" if biases[ord("X")] > biases[ord("A")] + 5 else "A"
+        return super().stream(params)
+
+
+@pytest.mark.parametrize(("kind", "is_marked"), [(Model, True), (Hesitant, False)])
+async def test_a_sentence_is_only_marked_if_the_model_is_very_sure(kind, is_marked):
+    async with member(kind(points="A", context=4000)) as client:
+        reply = await ask(client, user(QUESTION))
+    assert (outcome(reply), "**" in reply["quotes"][0]["text"]) == (("documents", quoting(FOUND, "pool")), is_marked)
 
 
 def careful(question):

@@ -99,7 +99,8 @@ async def test_the_pointer_is_trained_on_the_tokens_that_serving_sends():
     example = RatedExample(prompt=tuple(talk(QUESTION)), chosen=ANSWER, passages=tuple(passages))
     messages = pointer_examples({"one": example}, passages)["one, Passage A"]
     (trained,) = await asyncio.to_thread(examples, real, {"messages": messages})
-    [pointer] = sent
+    pointer, mark = sent
+    assert mark.prompt == pointer.prompt
     assert "Passage B: " in real.tokenizer.decode(pointer.prompt)
     assert tuple(trained.tokens[: len(pointer.prompt) + 1]) == (*pointer.prompt, pointer.constraint.logit_bias[0][0])
 

@@ -24,6 +24,8 @@ from dcnr.documents.language.detection import asked_language
 
 _NONE_BIAS = 3.0
 """Logit bias of the reply that no quote answers. The search's quotes are shown all the same."""
+_MARK_NONE_BIAS = 7.0
+"""The same bias if a sentence is to be marked, which misleads more than a quote that is beside the point."""
 _SCORE_BIAS = 4.0
 """Logit bias of a quote for each unit of its score in the search, relative to the best. A weak model then follows the search."""
 
@@ -115,6 +117,8 @@ class Planner:
         if (chosen := pointer.choice(token)) is None:  # An unsure model chooses no better than the search.
             return Choice(0, is_sure=False)
         marked = await leading_sentence(self.library, findings.question, candidates[chosen].found)
+        if marked and await asker.ask(model, pointer.completion(biases | {None: _MARK_NONE_BIAS})) != token:
+            marked = None
         return Choice(chosen, is_sure=True, marked=marked)
 
     async def _confirms(self, asker: Asker, conversation: Conversation, correction: Correction) -> bool:

@@ -39,7 +39,7 @@ def pointer_examples(examples: Mapping[str, RatedExample], passages: Mapping[str
         if wrong and example.written and number % NONE_EVERY == 0:  # Only an answer's words tell that no other has it.
             shown[None] = wrong
         for choice, quotes in shown.items():
-            system, question = pointer_messages(example.prompt, quotes[: CANDIDATES])
+            system, question = pointer_messages(example.prompt, quotes[:CANDIDATES])
             system |= {SETTING_DATE: example.setting["today"]} if example.setting else {}
             reply = pointer_reply(choice)
             conversations[f"{name}, {reply}"] = [system, question, {"role": "assistant", "content": reply}]

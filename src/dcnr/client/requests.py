@@ -441,8 +441,8 @@ class Requests:
     def answers(self, target: str, precision: str = "", audience: str = Audience.TRUSTED) -> Answers:
         """Returns a long-lived inference client for a release, ``current`` (the one that was promoted last), a session or a model.
 
-        ``precision``: the weight format, such as ``int8``, ``fp16`` or ``float32``; by default ``int8``, or ``fp16`` if only
-        older PNodes can serve. ``audience``: the machines of a community that may read the prompts: ``trusted`` ones, also those of
+        ``precision``: the weight format, such as ``int8``, ``fp16`` or ``float32``; by default ``int8``.
+        ``audience``: the machines of a community that may read the prompts: ``trusted`` ones, also those of
         ``members``, or with ``public`` also those of guests. On a member's machine, her own machines always may.
         """
         return Answers(self, target, precision, audience=audience)

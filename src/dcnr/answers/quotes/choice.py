@@ -12,7 +12,7 @@ from dcnr.answers.quotes.reply import Reply
 from dcnr.answers.quotes.versions import Standing, may_contradict
 from dcnr.answers.search.index import Source
 from dcnr.documents.grounding.decisions import is_newer
-from dcnr.documents.language.detection import language_of, reply
+from dcnr.documents.language.detection import reply
 from dcnr.people.examples import EXAMPLE_PASSAGES
 
 _CLEAR_LEAD = 0.35
@@ -49,12 +49,10 @@ class Choice:
 
 
 def quoted_reply(candidates: Sequence[Candidate], choice: Choice | None, language: str) -> Reply:
-    """Returns the answer from candidates, given with the search's best first. ``choice``: ``None`` = no model was asked.
-    ``language``: the question's; '' = it is unclear, and that of the best quote is taken."""
+    """Returns the answer from candidates, given with the search's best first. ``choice``: ``None`` = no model was asked."""
     if not candidates:
         return Reply(reply("declined", language), (), (), language)
     best, chosen = candidates[0], candidates[choice.index if choice else 0]
-    language = language or language_of(best.found.excerpt.text)
     versions = _joined(chosen.versions, best.versions)
     if chosen is best and len(versions) == 1 and candidates[1:] and best.score - candidates[1].score < _CLEAR_LEAD:
         versions = _joined([*versions, *candidates[1].versions], versions)
@@ -96,14 +94,15 @@ def _joined(chosen: Sequence[Version], searched: Sequence[Version]) -> list[Vers
 
 
 def _later_mention(candidates: Sequence[Candidate], shown: Sequence[Version]) -> list[Version]:
-    """Returns the best quote on the same matter that is later than all that is shown, if there is one.
+    """Returns the newest quote on the same matter, if it is later than the documents that are shown.
 
-    It may end or change the matter in any words, or only mention it. So it neither leads nor stays hidden."""
-    if not (shown[0].standing and shown[0].quote.date):
+    It may end or change the matter in any words, or only mention it. So it is shown, but does not lead."""
+    newest = max(version.quote.parts[0].date for version in shown)
+    if not (newest and shown[0].standing):
         return []
-    newest = max(version.quote.date for version in shown)
     versions = (version for candidate in candidates if candidate.has_keywords for version in candidate.versions)
-    return [version for version in versions if is_newer(version.quote.date, newest)][:1]
+    later = [version for version in versions if is_newer(version.quote.date, newest)]
+    return [max(later, key=lambda version: version.quote.date)] if later else []
 
 
 def _may_overrule(version: Version, other: Version) -> bool:

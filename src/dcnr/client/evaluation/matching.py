@@ -50,8 +50,8 @@ def declines(text: str) -> bool:
 
 
 def is_yes_or_no(text: str) -> bool:
-    """Whether a text begins with a bare yes or no."""
-    return bool(_YES_OR_NO.match(fold_in_place(text)))
+    """Whether a text is a bare yes or no."""
+    return bool(_YES_OR_NO.fullmatch(fold_in_place(text).rstrip(" .!")))
 
 
 def matches(question: str, expected: str, answer: str) -> bool:
@@ -65,7 +65,7 @@ def matches(question: str, expected: str, answer: str) -> bool:
     if _among(values, given) < len(values):
         return False
     agrees = _is_negative(expected) == _is_negative(answer)
-    expects_yes_or_no, says_yes_or_no = is_yes_or_no(expected), is_yes_or_no(answer)
+    expects_yes_or_no, says_yes_or_no = (_YES_OR_NO.match(fold_in_place(text)) for text in (expected, answer))
     if expects_yes_or_no or (says_yes_or_no and not (values or names or words)):
         return agrees and bool(says_yes_or_no or _among(_of(asked, "word", "name"), given))
     has_other_names = any(not _among([name], asked + wanted) for name in _of(given, "name"))
