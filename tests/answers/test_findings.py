@@ -105,6 +105,24 @@ async def test_a_later_mention_follows_although_it_has_no_figure_and_no_wording_
     )
 
 
+async def test_a_figure_that_is_changed_in_other_words_stands_before_a_failed_motion(tmp_path):
+    store, change = decided("The motion to raise the locker fee to 50 euros failed."), "We now pay 30 euros for each."
+    store.add("change", change, heading="Locker room and boathouse", date="2025")
+    (found,) = await find(store, tmp_path, "How much is the yearly locker fee?")
+    assert texts(found)[:2] == [RULE, change]
+    assert set(relations(found)[1:]) == {"later"}
+
+
+async def test_nothing_is_marked_above_a_later_quote(tmp_path):
+    store = Store()
+    store.add("rules", "Members can borrow the trailer. It stands behind the shed.", date="2021")
+    store.add("minutes", "The trailer has rusted, and was scrapped.", date="2024")
+    (found,) = await find(store, tmp_path, "Can I borrow the trailer?")
+    rule = found.candidates[0].found
+    shown = texts(found, Choice(0, is_sure=True, marked=(rule.passage.id, rule.spans[0])))
+    assert (len(shown), "**" in shown[0]) == (2, False)
+
+
 async def test_of_later_mentions_the_newest_is_shown_and_none_twice(tmp_path):
     store, rule = Store(**CLUB), "Our Minecraft server is open to all, and the server is free."
     store.add("rule", rule, heading="Minecraft server", date="2021")
@@ -364,6 +382,8 @@ async def test_the_real_encoder_tells_general_questions_from_those_about_the_com
     questions = QUESTION, "Who is the secretary?", "What is the capital of Peru?", "what is 17 times 3"
     found = await find(store, tmp_path / "search", *questions, "How do I rent one of our lockers?")
     assert [findings.question is None for findings in found] == [False, False, True, True, False]
+    unknown = await find(store, tmp_path / "search", "What is the wifi password?", "What is the IBAN?")
+    assert all(findings.question for findings in unknown)
     assert texts(found[0]) == ["Lockers now cost 30 euros.", RULE]
 
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from dcnr.answers.quotes.quote import Quote, Sentence
 from dcnr.answers.quotes.reply import Reply
-from dcnr.answers.quotes.versions import Standing, may_contradict
+from dcnr.answers.quotes.versions import Standing, changes_figure, may_contradict
 from dcnr.answers.search.index import Source
 from dcnr.documents.grounding.decisions import is_newer
 from dcnr.documents.language.detection import reply
@@ -24,6 +24,10 @@ class Version(NamedTuple):
 
     quote: Quote
     standing: Standing | None
+
+    @property
+    def applies(self) -> bool:
+        return self.standing is None or self.standing.applies
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +60,7 @@ def quoted_reply(candidates: Sequence[Candidate], choice: Choice | None, languag
     versions = _joined(chosen.versions, best.versions)
     if chosen is best and len(versions) == 1 and candidates[1:] and best.score - candidates[1].score < _CLEAR_LEAD:
         versions = _joined([*versions, *candidates[1].versions], versions)
-    versions += _later_mention(candidates, versions)
+    versions = _with_later_mention(versions, candidates)
     while len(merged_sources(source for version in versions for source in version.quote.sources)) > EXAMPLE_PASSAGES:
         versions.pop()
     quotes = [version.quote for version in versions]
@@ -93,16 +97,26 @@ def _joined(chosen: Sequence[Version], searched: Sequence[Version]) -> list[Vers
     return joined
 
 
-def _later_mention(candidates: Sequence[Candidate], shown: Sequence[Version]) -> list[Version]:
-    """Returns the newest quote on the same matter, if it is later than the documents that are shown.
+def _with_later_mention(shown: list[Version], candidates: Sequence[Candidate]) -> list[Version]:
+    """Adds the newest quote that is later than all that applies, and has the question's keywords or changes a figure.
 
     It may end or change the matter in any words, or only mention it. So it is shown, but does not lead."""
-    newest = max(version.quote.parts[0].date for version in shown)
+    applying = [version for version in shown if version.applies]
+    newest = max((version.quote.parts[0].date for version in applying), default="")
     if not (newest and shown[0].standing):
-        return []
-    versions = (version for candidate in candidates if candidate.has_keywords for version in candidate.versions)
-    later = [version for version in versions if is_newer(version.quote.date, newest)]
-    return [max(later, key=lambda version: version.quote.date)] if later else []
+        return shown
+    sentences = {sentence for version in shown for sentence in version.quote.sentences}
+    later = [
+        version
+        for candidate in candidates
+        for version in candidate.versions
+        if version.applies and is_newer(version.quote.date, newest) and sentences.isdisjoint(version.quote.sentences)
+        if candidate.has_keywords or changes_figure(version.quote.texts, applying[0].quote.texts)
+    ]
+    if not later:
+        return shown
+    position = shown.index(applying[-1]) + 1
+    return [*shown[:position], max(later, key=lambda version: version.quote.date), *shown[position:]]
 
 
 def _may_overrule(version: Version, other: Version) -> bool:
@@ -115,13 +129,13 @@ def _may_overrule(version: Version, other: Version) -> bool:
 
 def _with_choice(versions: Sequence[Version], found: Source, marked: Sentence | None) -> list[Quote]:
     """Flags the quote with most of ``found``. It gets the mark only if it leads and reads as something that applies, and no other
-    quote of its section may be the rule for a neighboring case."""
+    quote may overrule it, or be its section's rule for a neighboring case."""
     sentences = {(found.passage.id, span) for span in found.spans}
     shares = [len(sentences.intersection(version.quote.sentences)) for version in versions]
     quotes, index = [version.quote for version in versions], shares.index(max(shares))
-    chosen, standing = versions[index]
-    is_alone = not any(quote.is_beside(chosen) for quote in quotes[1:])
-    may_mark = index == 0 and is_alone and len(chosen.sentences) > 1 and (standing is None or standing.applies)
+    chosen = quotes[index]
+    is_alone = not any(quote.is_beside(chosen) or is_newer(quote.date, chosen.date) for quote in quotes[1:])
+    may_mark = index == 0 and is_alone and len(chosen.sentences) > 1 and versions[index].applies
     quotes[index] = replace(chosen, is_chosen=shares[index] > 0, marked=marked if may_mark else None)
     return quotes
 

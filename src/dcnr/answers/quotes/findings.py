@@ -21,8 +21,6 @@ from dcnr.documents.grounding.intent import Intent, asks_for_items, intent_of, m
 from dcnr.documents.language.token_estimate import tokens
 from dcnr.people.examples import EXAMPLE_PASSAGES
 
-_SURELY_GENERAL = -0.15
-"""A question with a lower score of its scope is a general one, unless the documents have all its words."""
 _PARTIAL_FIT = 0.5
 """If one quote fits, a search by keywords also returns those with this share of the required keywords."""
 _EXCERPT_TOKENS = {Intent.FACT: 500, Intent.WRITING: 250, Intent.OVERVIEW: 700}
@@ -108,7 +106,7 @@ class Search:
             return not any(map(self._fit, hits)) and not may_be_local(query.text)
         asked = meaning.scope.scaled(meaning.vector(query.asked_texts))
         nearest = min(away for hit in hits if (away := hit.distance(asked)) is not None)
-        return meaning.scope.score(asked, nearest) < _SURELY_GENERAL and not query.question.keywords.all_known
+        return meaning.scope.is_general(asked, nearest) and not query.question.keywords.all_known
 
     @staticmethod
     def _is_hybrid(hits: Iterable[Hit]) -> bool:

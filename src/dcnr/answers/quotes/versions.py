@@ -142,6 +142,12 @@ def may_contradict(later: Sequence[str], earlier: Sequence[str]) -> bool:
     return any(is_change(sentence) or units & _units(sentence) for sentence in later)
 
 
+def changes_figure(later: Sequence[str], earlier: Sequence[str]) -> bool:
+    """Whether one sentence of a later quote has both the wording of a change, and such a figure."""
+    units = {unit for sentence in earlier for unit in _units(sentence)}
+    return any(is_change(sentence) and units & _units(sentence) for sentence in later)
+
+
 def _units(sentence: str) -> set[str]:
     """Returns the units of a sentence's figures, without its dates and its own number. An agenda and a roll call have none."""
     for date in reversed(find_dates(sentence)):

@@ -18,6 +18,8 @@ _RIDGE = 0.5
 """Regularization of the probe, relative to the variance of the examples."""
 _PROBE_WEIGHT = 0.25
 """Weight of the probe, whose targets are -1 and 1, relative to how much nearer the documents are than any general example."""
+_SURELY_GENERAL = -0.15
+"""Limit of the sum of both for a general question."""
 
 
 class Scope:
@@ -43,7 +45,10 @@ class Scope:
         scaled: Vectors = self.scaled(question) - _SHARED_WEIGHT * self._mean
         return scaled
 
-    def score(self, question: Vectors, documents_distance: float) -> float:
-        """Positive for a question about the community, given its scaled vector and its distance from the nearest quote."""
+    def is_general(self, question: Vectors, documents_distance: float) -> bool:
+        """Whether a question is surely a general one, given its scaled vector and its distance from the nearest quote.
+
+        The probe alone must agree, because a few documents are far from most questions about their community too."""
+        probe = float((question - self._mean) @ self._weights)
         general_distance = min(distance(example, question) for example in self._general)
-        return _PROBE_WEIGHT * float((question - self._mean) @ self._weights) + general_distance - documents_distance
+        return probe < 0 and _PROBE_WEIGHT * probe + general_distance - documents_distance < _SURELY_GENERAL

@@ -45,7 +45,7 @@ export default {
   "answer.copy_code": { en: "Copy the code", de: "Code kopieren" },
 
   "quote.choosing": { en: "The model is looking for the best text…", de: "Das Modell sucht die beste Stelle…" },
-  "quote.chosen": { en: "The model's choice", de: "Wahl des Modells" },
+  "quote.chosen": { en: "The model's choice", de: "Vom Modell gewählt" },
   "quote.earlier": { en: "Earlier", de: "Früher" },
   "quote.later": { en: "Later", de: "Später" },
 
