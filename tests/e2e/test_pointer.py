@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from contextlib import aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import partial
 
 import aiohttp
@@ -86,9 +86,11 @@ async def test_a_ready_replica_points_and_quotes_and_corrections_outlast_it(tmp_
             await net.promote("base")
             added = await net.add_document(DocumentText(name="pool", title="", source_sha256="", passages=(POOL,)))
             await net.keep_addressing(added["id"])  # It has a chat template's marker.
-            async with gateway(local.address, tmp_path / "gateway") as session:
-                await asyncio.to_thread(until, partial(is_pointing, session, asyncio.get_running_loop()))
-            async with gateway(local.address, tmp_path / "gateway") as session:
+            async with AsyncExitStack() as gateways:
+                # The replica only stays ready while a gateway follows it.
+                first = await gateways.enter_async_context(gateway(local.address, tmp_path / "first"))
+                await asyncio.to_thread(until, partial(is_pointing, first, asyncio.get_running_loop()))
+                session = await gateways.enter_async_context(gateway(local.address, tmp_path / "gateway"))
                 with_replica = await ask(session)
                 monkeypatch.setattr("dcnr.answers.plan._NONE_BIAS", -40.0)
                 assert (await ask(session))["answer_type"] == "documents"
