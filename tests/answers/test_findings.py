@@ -93,16 +93,14 @@ async def test_a_later_quote_only_displaces_the_models_choice_if_it_may_contradi
 
 
 @pytest.mark.parametrize("choice", [None, Choice(0, is_sure=True), Choice(0, is_sure=False)])
-async def test_a_later_mention_follows_although_it_has_no_figure_and_no_wording_of_a_change(tmp_path, choice):
+@pytest.mark.parametrize("end", ["Jens pulled the plug on Minecraft.", "The motion to keep Minecraft failed."])
+async def test_a_later_mention_follows_whatever_its_wording(tmp_path, choice, end):
     store, first = Store(**CLUB), "Our Minecraft server runs day and night, and the server is open to all."
     store.add("old", first, heading="Minecraft server", date="2021-01-13")
-    store.add("new", "Jens pulled the plug on Minecraft.", date="2022-02-27")
+    store.add("new", end, date="2022-02-27")
     store.add("newest", "The bar is open at night.", date="2023-02-25")
     (found,) = await find(store, tmp_path, "Is the Minecraft server open?")
-    assert (texts(found, choice), relations(found, choice)) == (
-        [first, "Jens pulled the plug on Minecraft."],
-        ["", "later"],
-    )
+    assert (texts(found, choice), relations(found, choice)) == ([first, end], ["", "later"])
 
 
 async def test_a_figure_that_is_changed_in_other_words_stands_before_a_failed_motion(tmp_path):

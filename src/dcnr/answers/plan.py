@@ -117,9 +117,11 @@ class Planner:
         if (chosen := pointer.choice(token)) is None:  # An unsure model chooses no better than the search.
             return Choice(0, is_sure=False)
         marked = await leading_sentence(self.library, findings.question, candidates[chosen].found)
-        if marked and await asker.ask(model, pointer.completion(biases | {None: _MARK_NONE_BIAS})) != token:
-            marked = None
-        return Choice(chosen, is_sure=True, marked=marked)
+        choice = Choice(chosen, is_sure=True, marked=marked)
+        shows_mark = any(quote.marked for quote in quoted_reply(candidates, choice, "").quotes)
+        if shows_mark and await asker.ask(model, pointer.completion(biases | {None: _MARK_NONE_BIAS})) != token:
+            return replace(choice, marked=None)
+        return choice
 
     async def _confirms(self, asker: Asker, conversation: Conversation, correction: Correction) -> bool:
         """Whether the model points at the correction of a similar question, beside a decoy, and also passes two controls.

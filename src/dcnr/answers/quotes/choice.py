@@ -100,7 +100,8 @@ def _joined(chosen: Sequence[Version], searched: Sequence[Version]) -> list[Vers
 def _with_later_mention(shown: list[Version], candidates: Sequence[Candidate]) -> list[Version]:
     """Adds the newest quote that is later than all that applies, and has the question's keywords or changes a figure.
 
-    It may end or change the matter in any words, or only mention it. So it is shown, but does not lead."""
+    It may end or change the matter in any words, or only mention it. So it is shown, but does not lead. What reads as a
+    failed motion comes last among them."""
     applying = [version for version in shown if version.applies]
     newest = max((version.quote.parts[0].date for version in applying), default="")
     if not (newest and shown[0].standing):
@@ -110,13 +111,14 @@ def _with_later_mention(shown: list[Version], candidates: Sequence[Candidate]) -
         version
         for candidate in candidates
         for version in candidate.versions
-        if version.applies and is_newer(version.quote.date, newest) and sentences.isdisjoint(version.quote.sentences)
+        if is_newer(version.quote.date, newest) and sentences.isdisjoint(version.quote.sentences)
         if candidate.has_keywords or changes_figure(version.quote.texts, applying[0].quote.texts)
     ]
     if not later:
         return shown
+    mention = max(later, key=lambda version: (version.applies, version.quote.date))
     position = shown.index(applying[-1]) + 1
-    return [*shown[:position], max(later, key=lambda version: version.quote.date), *shown[position:]]
+    return [*shown[:position], mention, *shown[position:]]
 
 
 def _may_overrule(version: Version, other: Version) -> bool:

@@ -137,15 +137,18 @@ class Versions:
 
 
 def may_contradict(later: Sequence[str], earlier: Sequence[str]) -> bool:
-    """Whether the sentences of a later quote have the wording of a change, or a figure with the unit of an earlier one."""
-    units = {unit for sentence in earlier for unit in _units(sentence)}
-    return any(is_change(sentence) or units & _units(sentence) for sentence in later)
+    """Whether a sentence of a later quote has the wording of a change, or a figure with the unit of an earlier one."""
+    return any(has_change or has_figure for has_change, has_figure in _signs_of_change(later, earlier))
 
 
 def changes_figure(later: Sequence[str], earlier: Sequence[str]) -> bool:
-    """Whether one sentence of a later quote has both the wording of a change, and such a figure."""
+    """Whether a sentence of a later quote has both the wording of a change, and a figure with the unit of an earlier one."""
+    return any(has_change and has_figure for has_change, has_figure in _signs_of_change(later, earlier))
+
+
+def _signs_of_change(later: Sequence[str], earlier: Sequence[str]) -> Iterator[tuple[bool, bool]]:
     units = {unit for sentence in earlier for unit in _units(sentence)}
-    return any(is_change(sentence) and units & _units(sentence) for sentence in later)
+    return ((is_change(sentence), bool(units & _units(sentence))) for sentence in later)
 
 
 def _units(sentence: str) -> set[str]:

@@ -50,8 +50,9 @@ class GatewayAnswer:
 
     def _matches(self, question: str, expected: Sequence[str], text: str) -> bool:
         """Whether a text has one of the answers. A quote says yes or no in one sentence, because its others may be about anything."""
-        may_affirm = self.generated or not _SENTENCE_END.search(text)
-        return any(matches(question, one, text) for one in expected if may_affirm or not is_yes_or_no(one))
+        if not self.generated and _SENTENCE_END.search(text):
+            expected = [alternative for alternative in expected if not is_yes_or_no(alternative)]
+        return any(matches(question, alternative, text) for alternative in expected)
 
     def grade_unanswerable(self) -> str:
         return RIGHT if self.unsure else WRONG if self.generated else RELATED
