@@ -20,7 +20,6 @@ PURE = (
     "errors",
     "reason_codes",
     "config",
-    "limit_aliases",
     "machine",
     "flow",
     "protocol",

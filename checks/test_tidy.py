@@ -46,7 +46,6 @@ LATER = re.compile("TO" + "DO|FIX" + "ME|X" + "XX")
 STARTED_BY_NAME = {
     "dcnr": "the package",
     "dcnr.cli.main": "the console script",
-    "dcnr.app": "for programs that start processes",
 }
 NAMED_IN_TABLES = ("dcnr.inference.layers", "dcnr.kernels.formats")
 """Packages whose modules are imported by their last name, which a node type or a weight format gives."""

@@ -86,30 +86,6 @@ def test_a_taken_port_is_told_once(tmp_path: Path, verbosity: str | None) -> Non
     assert len(ended.stderr.splitlines()) == 1, ended.stderr
 
 
-def test_programs_can_start_processes_by_the_short_module() -> None:
-    from dcnr import app as short
-
-    assert (short.run_orchestrator, short.run_pnode) == (run_orchestrator, app.run_pnode)
-    for name in (
-        "client_key",
-        "joined_home",
-        "measure_kernels",
-        "open_sources",
-        "state_folder",
-        "PAUSED",
-        "REACHABILITY",
-    ):
-        assert hasattr(short, name)
-
-
-def test_programs_can_import_the_client_by_its_former_module() -> None:
-    from dcnr import wiring
-    from dcnr.roles import client
-
-    for name in ("connect", "connect_async", "load", "local"):
-        assert getattr(wiring, name) is getattr(client, name)
-
-
 def test_graphs_have_their_adapters(tmp_path: Path) -> None:
     graph = dcnr.templates.mlp(4, [8], 2)
     path = tmp_path / "network.yaml"

@@ -6,10 +6,7 @@ Every public name is loaded when it is first used (PEP 562), so that ``import dc
 from __future__ import annotations
 
 import importlib
-import sys
 from typing import TYPE_CHECKING, Any
-
-from dcnr.moved import FormerNames
 
 if TYPE_CHECKING:
     from dcnr import errors as errors
@@ -84,8 +81,6 @@ _BOUND = ("Graph", "templates", "load")
 """Public names that give a ``Graph``, whose ``to_yaml`` and ``to_torch`` must first be added by :mod:`dcnr.roles.graph`."""
 
 __all__ = sorted(_HOMES)
-
-sys.meta_path.insert(0, FormerNames())
 
 
 def __getattr__(name: str) -> Any:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.limit_aliases import with_aliases
-
 WINDOWS_FACT = "system=windows"
 """The entry of ``class_facts`` by which the numeric classes of torch on Windows differ from all others."""
 
@@ -26,7 +24,6 @@ GROUP_SECRET_DIGITS = 32
 """Hexadecimal digits of a group's secret. Whoever sees a certificate of the group can try secrets offline, without a limit."""
 
 
-@with_aliases
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
     """All timeouts (in seconds), sizes (in bytes) and other bounds. One instance is passed to all state machines and I/O code."""

@@ -42,8 +42,6 @@ WITHOUT_A_NETWORK = {
         "config",
         "errors",
         "ids",
-        "moved",
-        "limit_aliases",
         "message",
         "arrays",
     ),

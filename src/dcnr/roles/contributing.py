@@ -18,15 +18,10 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
-from dcnr.platform import allocator, processes
-
-# A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
-if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 6:
-    processes.replace([sys.executable, *sys.orig_argv[1:]])
-
 from dcnr.config import LIMITS
 from dcnr.machine import Computed, TensorRef
 from dcnr.model.lora import INT8
+from dcnr.platform import allocator
 from dcnr.pnode.data_parallel import tasks
 from dcnr.roles.child import open_pipes
 from dcnr.runtime import frames

@@ -14,13 +14,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dcnr.platform import allocator, processes
-
-# A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
-if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 6:
-    processes.replace([sys.executable, *sys.orig_argv[1:]])
-
 from dcnr.errors import DCNRError, UsageError
+from dcnr.platform import allocator
 from dcnr.roles.child import open_pipes
 from dcnr.runtime.frames import Pipes
 
