@@ -10,7 +10,7 @@ from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import LoRA
 from dcnr.training.recipe import Optimizer, Recipe
-from tests.orchestrator.test_int8_base import MODEL, new, old
+from tests.orchestrator.test_int8_base import MODEL, new, without_kernels
 
 RECIPE = Recipe(steps=1, gradient_bits=8, lora=LoRA(4))
 HALF = analyse(replace(MODEL.definition, precision="bf16"))
@@ -20,13 +20,15 @@ WIDE_HEAD = analyse(templates.gpt(layers=1, dim=4098, heads=1, vocab=8, context=
 @pytest.mark.parametrize(
     ("exact", "model", "nodes", "said"),
     [
-        ("best", MODEL, [new("a"), new("b"), old("c")], "int8, because"),
+        ("best", MODEL, [new("a"), new("b"), without_kernels("c")], "int8, because"),
         ("best", MODEL, [], "int8, because"),
         ("mixed", MODEL, [new("a")], "float32, because a mixed session"),
         ("portable", MODEL, [new("a")], "float32, because a portable session"),
         ("best", HALF, [new("a")], "float32, because VNode"),
         ("best", WIDE_HEAD, [new("a")], "float32, because VNode"),
-        ("best", MODEL, [new("a"), old("b"), old("c")], "float32, because 2 older PNodes"),
+        ("best", MODEL, [without_kernels("a")], "float32, because no trusted PNode"),
+        ("best", MODEL, [new("a", untrusted=True), without_kernels("b")], "float32, because no trusted PNode"),
+        ("best", MODEL, [replace(without_kernels("a"), colour="gone")], "int8, because"),
     ],
 )
 def test_the_choice_and_its_reason(exact, model, nodes, said):
@@ -43,7 +45,7 @@ def test_muon_in_bfloat16_keeps_the_float32_base():
 @pytest.mark.parametrize("lora", [None, LoRA(base_precision="int8"), LoRA(base_precision="float32")])
 def test_the_choice_of_the_user_stays(lora):
     recipe = replace(RECIPE, lora=lora)
-    assert with_base_precision(recipe, MODEL, [old("a")]) == (lora, "")
+    assert with_base_precision(recipe, MODEL, [without_kernels("a")]) == (lora, "")
 
 
 def test_float32_is_stored_as_before_there_was_a_choice():

@@ -1,4 +1,4 @@
-"""Placement of LoRA on an int8 base: one numeric class for every CPU, and when older PNodes make a new session keep float32."""
+"""Placement of LoRA on an int8 base: one numeric class for every CPU."""
 
 from dataclasses import replace
 
@@ -14,7 +14,6 @@ from dcnr.model.memory import memory
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.data_parallel.load_balancing import microbatch_gflops
 from dcnr.orchestrator.placement.data_parallel import StepEstimator
-from dcnr.orchestrator.placement.older_pnodes import why_older_pnodes_are_needed
 from dcnr.orchestrator.placement.problem import bytes_needed, candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.placement.twins import paired
@@ -43,7 +42,7 @@ def new(peer, cpu="intel", *, untrusted=False, **offered):
     )
 
 
-def old(peer, *arguments, **more):
+def without_kernels(peer, *arguments, **more):
     return new(peer, *arguments, **{"features": tuple(FEATURES.keys() - {LORA_INT8})} | more)
 
 
@@ -53,7 +52,7 @@ def problem(*nodes, recipe=RECIPE, model=MODEL):
 
 
 def test_every_cpu_with_the_feature_contributes_in_one_class():
-    asked = problem(new("a", portable_class="portable", portable_gflops=5.0), new("b", "arm"), old("c"))
+    asked = problem(new("a", portable_class="portable", portable_gflops=5.0), new("b", "arm"), without_kernels("c"))
     placement = solve(asked)
     assert (placement.numeric_class, placement.second_updater) == (INT8_CLASS, "b")
     assert StepEstimator(asked, placement).step(8).microbatches == {"a": 4, "b": 4}
@@ -77,33 +76,15 @@ def test_a_replica_is_placed_by_the_speed_of_the_native_kernels():
 
 
 def test_different_cpus_share_a_pipeline_and_are_twins():
-    asked = problem(new("a"), new("b", "arm"), old("c"), recipe=PIPELINE)
+    asked = problem(new("a"), new("b", "arm"), without_kernels("c"), recipe=PIPELINE)
     assert set(solve(asked).spots.values()) == {"a", "b"}
     assert paired(asked, {}, {}).twins == {"a": "b"}
 
 
-def test_with_older_pnodes_alone_the_reason_names_both_remedies():
-    assert solve(problem(old("a"))) == (
+def test_without_native_kernels_the_reason_names_both_remedies():
+    assert solve(problem(without_kernels("a"))) == (
         "1 PNode lacks the native kernels: see `dcnr doctor` there, or train with --base-precision float32"
     )
-
-
-@pytest.mark.parametrize(
-    ("nodes", "recipe", "reason"),
-    [
-        ([], RECIPE, ""),
-        ([new("a"), old("b")], RECIPE, ""),
-        ([old("a")], RECIPE, "1 older PNode is needed to hold the model"),
-        ([new("a", untrusted=True), old("b")], RECIPE, "1 older PNode is needed to update the model"),
-        ([new("a", untrusted=True), old("b")], PIPELINE, "1 older PNode is needed for audits"),
-        ([new("a"), old("b"), old("c")], RECIPE, "2 older PNodes are providing most of the speed"),
-        ([new("a"), old("b", gflops=99.0, memory_bytes=1 << 20)], RECIPE, ""),
-        ([new("a"), old("b", gflops=99.0, features=())], RECIPE, ""),
-        ([new("a"), replace(old("b", gflops=99.0), colour="gone")], RECIPE, ""),
-    ],
-)
-def test_a_new_session_keeps_float32_only_for_older_pnodes_that_it_needs(nodes, recipe, reason):
-    assert why_older_pnodes_are_needed(MODEL, recipe, nodes) == reason
 
 
 @pytest.mark.trial

@@ -9,11 +9,10 @@ from dcnr.installation import FLOAT_TRAINING, torch_missing
 from dcnr.model.int8_base import why_no_int8_base
 from dcnr.model.lora import FLOAT32, INT8, LoRA
 from dcnr.model.network import Network
-from dcnr.orchestrator.placement.older_pnodes import why_older_pnodes_are_needed
 from dcnr.platform.machine_name import alias
 from dcnr.protocol.messages import NodeInfo
 from dcnr.session.light_pnodes import is_light
-from dcnr.training.recipe import MIXED, PORTABLE, Recipe
+from dcnr.training.recipe import LORA_INT8, MIXED, PORTABLE, Recipe
 
 
 def check_own_pnodes(nodes: Iterable[NodeInfo]) -> None:
@@ -35,9 +34,17 @@ def with_base_precision(recipe: Recipe, written: Network, nodes: Iterable[NodeIn
     elif (recipe.optimizer.kind, recipe.optimizer.muon_dtype) == ("muon", "bfloat16"):
         reason = "muon_dtype is bfloat16"
     else:
-        reason = why_no_int8_base(written) or why_older_pnodes_are_needed(written, recipe, nodes)
+        reason = why_no_int8_base(written) or _why_no_kernels(nodes)
     precision = FLOAT32 if reason else INT8
     if written.gguf and not reason:
         reason = "that gives equal bits on every CPU. It does not convert GGUF weights, which are read as they are"
     reason = reason or "it is faster, needs less memory, and gives equal bits on every CPU"
     return recipe.lora.on_base(precision), f"{precision}, because {reason}"
+
+
+def _why_no_kernels(nodes: Iterable[NodeInfo]) -> str:
+    """Returns why no PNode could update or audit a session on an int8 base; '' = one could, or none is connected."""
+    offers = [node.capabilities for node in nodes if node.colour != "gone" and not node.untrusted]
+    if offers and not any(LORA_INT8 in offer.features for offer in offers):
+        return "no trusted PNode has the native kernels"
+    return ""
