@@ -120,6 +120,8 @@ EXTRA = {
     # "Did you mean ...?" in its errors.
     "dcnr.model.types": {"difflib"},
 }
+EXPORTS = {"dcnr.model.builder": ("dcnr.model.io.yaml_file", "dcnr.installation", "dcnr.compute.module")}
+"""What ``Graph.to_yaml`` and ``Graph.to_torch`` import when they are called. No state machine calls them."""
 HEAVY = ("torch", "grpc", "asyncio")
 
 
@@ -140,6 +142,7 @@ def test_a_pure_module_imports_only_what_is_allowed() -> None:
         for path in pure_files()
         for line, name in code(path).imports
         if not (is_pure(name) or name in ("dcnr", "dcnr.inference"))
+        and not name.startswith(EXPORTS.get(module_name(path), ()))
         and (name.split(".")[0] not in ALLOWED | EXTRA.get(module_name(path), set()) or name.startswith("numpy.random"))
     )
 

@@ -89,9 +89,9 @@ def test_a_taken_port_is_told_once(tmp_path: Path, verbosity: str | None) -> Non
 def test_graphs_have_their_adapters(tmp_path: Path) -> None:
     graph = dcnr.templates.mlp(4, [8], 2)
     path = tmp_path / "network.yaml"
-    path.write_text(graph.to_yaml())  # type: ignore[attr-defined]
+    path.write_text(graph.to_yaml())
     assert dcnr.load(path).definition() == graph.definition()
-    module = graph.to_torch(seed=3)  # type: ignore[attr-defined]
+    module = graph.to_torch(seed=3)
     assert sum(p.numel() for p in module.parameters()) == 4 * 8 + 8 + 8 * 2 + 2
 
 

@@ -77,9 +77,6 @@ _HOMES: dict[str, tuple[str, str | None]] = {
 }
 """Maps each public name to its module and its name there (``None``: the module itself)."""
 
-_BOUND = ("Graph", "templates", "load")
-"""Public names that give a ``Graph``, whose ``to_yaml`` and ``to_torch`` must first be added by :mod:`dcnr.roles.graph`."""
-
 __all__ = sorted(_HOMES)
 
 
@@ -88,8 +85,6 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module 'dcnr' has no attribute {name!r}")
     if name != "errors":
         importlib.import_module("dcnr.model.io.node_packages").install()
-    if name in _BOUND:
-        importlib.import_module("dcnr.roles.graph")
     module, inner = _HOMES[name]
     loaded = importlib.import_module(module)
     value = loaded if inner is None else getattr(loaded, inner)

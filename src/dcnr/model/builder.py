@@ -19,7 +19,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Any, Protocol
 
 from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
@@ -115,6 +115,21 @@ class Graph:
     def definition(self) -> Definition:
         """The canonical definition. Raises :class:`~dcnr.errors.InvalidNetwork` with every problem."""
         return analyse(self._raw()).definition
+
+    def to_yaml(self) -> str:
+        """Returns the model file of this graph."""
+        from dcnr.model.io.yaml_file import dump_network
+
+        return dump_network(self.definition())
+
+    def to_torch(self, seed: int = 0) -> Any:
+        """Returns this graph as a plain ``torch.nn.Module`` with the initial weights of a session with ``seed``."""
+        from dcnr.installation import require_torch
+
+        require_torch("to_torch")
+        from dcnr.compute.module import to_torch
+
+        return to_torch(self.definition(), seed, self.input_names)
 
     def summary(self) -> Summary:
         """Shapes, parameters and FLOPs per node; its ``str`` is a table."""
