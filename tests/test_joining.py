@@ -17,8 +17,6 @@ from dcnr.membership.community import Community, admit
 from dcnr.membership.discovery import REMEMBERED
 from dcnr.membership.identity import peer_of
 from dcnr.membership.invite import Invite, copy_seed
-from dcnr.orchestrator.community.admissions import decision_key
-from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.protocol.messages import Join, Joined
 from dcnr.roles.joining import Membership, found_or_find
 from dcnr.roles.pnode import run_pnode
@@ -28,6 +26,7 @@ from dcnr.store.folder import FolderStore
 from dcnr.system.charter_files import seal
 from dcnr.system.home import HomeFolder
 from dcnr.trust.charter import Charter, id_of
+from dcnr.trust.store_keys import charter_key, decision_key
 from tests.trust.test_charter import FIRST, after
 
 

@@ -20,18 +20,18 @@ from dcnr.cli.founding.record import charter_file
 from dcnr.membership.community import COMMUNITY, remembered
 from dcnr.membership.invite import parse_invite
 from dcnr.model.graph import json_bytes
-from dcnr.orchestrator.community.charter_log import charter_key
-from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.directory import Directory
 from dcnr.platform.durable import lock
 from dcnr.roles.joining import open_community, stored_charters
 from dcnr.roles.state import client_key, copy_home, joined_home, state_folder
 from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.session import release, standby
+from dcnr.session.leases import lease_key
 from dcnr.store.folder import FolderStore
 from dcnr.store.mirror import markers
 from dcnr.store.opening import open_store
 from dcnr.system.charter_drafts import read_files
+from dcnr.trust.store_keys import charter_key
 from dcnr.trust.takeover import replacement_of
 from tests import hub_server, small_qwen3
 from tests.answers import tiny_encoder

@@ -8,9 +8,9 @@ import pytest
 
 from dcnr.cli.founding import command, questions
 from dcnr.cli.founding.record import Record, charter_file, folder
-from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.planning.proposal import offered_bytes, pnode_of, propose, why_not_larger
 from dcnr.roles.state import state_folder
+from dcnr.trust.store_keys import charter_key
 from tests import small_qwen3
 from tests.cli.test_usage import dcnr
 

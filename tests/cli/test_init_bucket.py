@@ -9,7 +9,6 @@ import pytest
 from dcnr.cli.founding import bucket, command
 from dcnr.cli.founding.record import charter_file
 from dcnr.errors import NotFound, Refused
-from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.protocol import messages as m
 from dcnr.roles.state import state_folder
 from dcnr.runtime.keys import open_key
@@ -18,6 +17,7 @@ from dcnr.store.mirror.layout import HANDOVER
 from dcnr.store.opening import open_store
 from dcnr.store.standby.source import Source
 from dcnr.system.charter_files import seal
+from dcnr.trust.store_keys import charter_key
 from tests.cli.test_usage import dcnr
 from tests.transport.community import CHARTER, GOVERNOR
 

@@ -7,7 +7,8 @@ from dcnr.cli.main import app
 from dcnr.errors import Unavailable
 from dcnr.model.analysis import analyse
 from dcnr.model.templates import gpt
-from dcnr.roles.serving import KERNELS, serving_backend
+from dcnr.roles.kernel_choice import KERNELS
+from dcnr.roles.serving import serving_backend
 
 
 def pnode_of_up(tmp_path, monkeypatch, typed):

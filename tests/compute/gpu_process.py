@@ -3,8 +3,8 @@
 import gc
 
 from dcnr.roles import gpu
+from dcnr.runtime.devices import FAULTS
 from dcnr.workers.gpu import emulated, self_test
-from dcnr.workers.gpu.faults import FAULTS
 
 
 def once_per_faults(measure):

@@ -26,7 +26,8 @@ from dcnr.model.graph import canonical_json, from_canonical_json
 from dcnr.model.io import yaml_file
 from dcnr.model.io.yaml_file import load_network
 from dcnr.model.network import Network
-from dcnr.model.types import ALIKE_LENGTH_MOST, COMPARED_MOST, NAMED_MOST, PROBLEM_MOST
+from dcnr.model.types import PROBLEM_MOST
+from dcnr.name_lists import ALIKE_LENGTH_MOST, COMPARED_MOST, NAMED_MOST
 from tests.model.test_yaml_network import FILE
 
 EXAMPLE = (Path(__file__).parents[2] / "examples" / "gpt-demo.yaml").read_text()

@@ -14,13 +14,13 @@ from dcnr.ids import Incarnation, PeerId
 from dcnr.machine import Emit, Exit, Instant, Respond
 from dcnr.membership.identity import peer_of
 from dcnr.orchestrator.community.admissions import Admissions
-from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey
 from dcnr.session.log import Author
 from dcnr.system.charter_files import seal
 from dcnr.trust.charter import id_of
+from dcnr.trust.store_keys import charter_key
 from tests.orchestrator.shelf import Shelf
 from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
 

@@ -13,7 +13,6 @@ from dcnr.membership.identity import sign
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.templates import mlp
-from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.community.operators import certificate_key
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.pnode.pnode import PNodeMachine
@@ -23,6 +22,7 @@ from dcnr.system.charter_files import seal
 from dcnr.training.recipe import Recipe
 from dcnr.trust.charter import Charter, id_of, read_charter
 from dcnr.trust.operators import CERTIFICATE, NUMBER_MOST, OperatorCertificate
+from dcnr.trust.store_keys import charter_key
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage
 from tests.transport.community import CHARTER as WITHOUT_OPERATORS

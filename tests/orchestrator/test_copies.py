@@ -8,9 +8,9 @@ from dcnr.machine import Respond, StoreCreate
 from dcnr.membership.identity import sign
 from dcnr.membership.invite import invite_id
 from dcnr.model.graph import json_bytes
-from dcnr.orchestrator.community.admissions import decision_key
 from dcnr.protocol import messages as m
 from dcnr.trust.operators import CERTIFICATE, OperatorCertificate
+from dcnr.trust.store_keys import decision_key
 from tests.orchestrator.test_admissions import COPY
 from tests.orchestrator.test_machines import Club, machine
 from tests.transport.community import CHARTER, GOVERNOR

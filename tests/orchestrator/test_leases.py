@@ -11,8 +11,9 @@ from dcnr.ids import Incarnation, PeerId, SessionId
 from dcnr.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, StoreList, StoreListed
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.ownership.leases import PREFIX, ROUNDS, Leases, lease_key
+from dcnr.orchestrator.ownership.leases import ROUNDS, Leases
 from dcnr.orchestrator.store_health import WRITES
+from dcnr.session.leases import PREFIX, lease_key
 from dcnr.session.log import Author
 
 LIMITS = Limits(lease_s=3.0)

@@ -14,7 +14,6 @@ from dcnr.errors import Refused
 from dcnr.ids import SessionId, Sha256
 from dcnr.membership.identity import sign
 from dcnr.orchestrator.community.admissions import invite_key, slot_key
-from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.community.operators import certificate_key
 from dcnr.protocol import messages as m
 from dcnr.roles import volunteer
@@ -24,6 +23,7 @@ from dcnr.session.log import object_key
 from dcnr.system.charter_files import seal
 from dcnr.trust.charter import id_of
 from dcnr.trust.operators import CERTIFICATE, OperatorCertificate
+from dcnr.trust.store_keys import charter_key
 from tests.cli.test_usage import dcnr
 from tests.metrics.scraping import values
 from tests.orchestrator.test_charter import Community

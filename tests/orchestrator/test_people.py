@@ -13,7 +13,6 @@ from dcnr.machine import Request, Respond, StoreCreate, StoreDelete, Tick
 from dcnr.membership.callers import MEMBER, Caller
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import member_key
-from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.community.ledger import entry_key as ledger_key
 from dcnr.orchestrator.community.ledger import seal as seal_entry
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
@@ -26,6 +25,7 @@ from dcnr.system.charter_files import seal
 from dcnr.training.dataset import TokenizerRef
 from dcnr.trust.charter import id_of
 from dcnr.trust.ledger import LedgerEntry, SettledWork
+from dcnr.trust.store_keys import charter_key
 from tests.orchestrator.shelf import Alone, Shelf
 from tests.people.test_votes import release
 from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community

@@ -33,11 +33,11 @@ from dcnr.machine import (
     Uploaded,
     WorkerActive,
 )
-from dcnr.model.memory import mb
 from dcnr.pnode import tasks
 from dcnr.pnode.data_parallel.tasks import shared
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Direction, FrameStatus
+from dcnr.system.sizes import mb
 from tests.pnode.lab import BOOT, EDGE, ME, NETWORK, OTHER, SESSION, Lab, tickets
 
 

@@ -13,9 +13,10 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, from_canonical_json
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt, llama, mlp
-from dcnr.pnode.activity import describe_replica, sentence
+from dcnr.pnode.activity import sentence
 from dcnr.protocol import messages as m
 from dcnr.protocol.auditing import PREEMPTED
+from dcnr.protocol.heartbeats import describe_replica
 from tests.pnode.lab import ORCHESTRATOR, OTHER, Lab, tickets
 
 MODEL = m.ServeModel(

@@ -29,10 +29,10 @@ from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.gateway.personal_keys import PersonalKeys
 from dcnr.ids import sha256_of
-from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.directory import key_sha256
 from dcnr.protocol import messages as m
 from dcnr.roles.text_models import TextModels
+from dcnr.session.leases import lease_key
 from dcnr.training.dataset import manifest_key
 from tests.sim.occasions import calm
 from tests.sim.standbys.loop import ProcessLoop, elapse

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from dcnr.config import LIMITS
-from dcnr.orchestrator.ownership.leases import last_start, lease_key
+from dcnr.session.leases import last_start, lease_key
 from dcnr.store.folder import FolderStore
 from dcnr.store.format import migrate, read_identity
 from dcnr.store.mirror import starting

@@ -27,9 +27,9 @@ from dcnr.data.remote.buckets import Buckets
 from dcnr.dataservice.service import DataService
 from dcnr.errors import AlreadyExists, NotFound, Refused, StoreError, StoreFull, StoreUnavailable, Unreachable
 from dcnr.ids import Sha256
-from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.runtime.ports import Store
 from dcnr.session import tokens
+from dcnr.session.leases import lease_key
 from dcnr.session.pieces import Piece
 from dcnr.session.release import weights_key
 from dcnr.store import s3_errors

@@ -329,7 +329,7 @@ def _lines(text: str) -> dict[tuple[str, ...], int]:
 
 def nearest_name(name: str, known: Iterable[str], otherwise: str = "") -> str:
     # Imported here, so that only a typo pays for loading it.
-    from dcnr.model.types import nearest
+    from dcnr.name_lists import nearest
 
     return nearest(name, list(known), otherwise)
 

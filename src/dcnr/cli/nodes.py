@@ -65,7 +65,7 @@ def nodes(
     from dcnr.membership.health import UNREACHABLE_ADVICE
     from dcnr.membership.names import Names, name_of
     from dcnr.membership.reachability import in_words
-    from dcnr.pnode.activity import describe_replica
+    from dcnr.protocol.heartbeats import describe_replica
 
     with open_client(network) as net:
         if credit:

@@ -16,7 +16,7 @@ from dcnr.errors import InvalidData, InvalidNetwork, NoCapacity, ProtocolError, 
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, InputSpec
 from dcnr.model.node_type import DTYPE_BYTES, TensorSpec
-from dcnr.model.types import nearest
+from dcnr.name_lists import nearest
 from dcnr.protocol.messages import Forward, Forwarded, InlineTensor
 from dcnr.training.columns import converts
 from dcnr.training.conversion import ROUNDING_REMEDY, exactly, standard

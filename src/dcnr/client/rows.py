@@ -12,7 +12,7 @@ from dcnr.client.ports import Toolkit
 from dcnr.client.requests import Requests
 from dcnr.errors import InvalidData, UsageError
 from dcnr.model.graph import Definition
-from dcnr.model.types import nearest
+from dcnr.name_lists import nearest
 from dcnr.session.numbering import Learned
 from dcnr.training.columns import AvailableColumns, Wanted, applied, missing
 from dcnr.training.dataset import Column, listed

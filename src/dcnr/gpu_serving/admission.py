@@ -21,9 +21,9 @@ from dcnr.inference.model_runner import ModelRunner
 from dcnr.inference.streamed_model import StreamedModel
 from dcnr.model.gpu_memory import GPU_STEP_TOKENS, gpu_memory
 from dcnr.model.inference_memory import state_slots
-from dcnr.model.memory import mb
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.system.sizes import mb
 
 RACE_VARIABLE: Final = "DCNR_GPU_RACE"
 """Environment variable whose value 0 lets a device serve however slow it is, for tests and benchmarks on software devices."""

@@ -17,11 +17,11 @@ from dcnr.inference.decoder import served_vnodes
 from dcnr.inference.model_runner import StoredModel
 from dcnr.kernels.binding import NDArray
 from dcnr.model.lora import INT8
-from dcnr.model.memory import mb
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.weight_formats import GGUF_COPY
 from dcnr.platform.durable import replacing
+from dcnr.system.sizes import mb
 
 
 def model_file(

@@ -40,10 +40,10 @@ from dcnr.huggingface.small_files import (
 )
 from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, INDEX, needed_shards, unneeded_shards
 from dcnr.installation import extra_command
-from dcnr.model.memory import mb
 from dcnr.platform import files
 from dcnr.platform.durable import lock, remove
 from dcnr.platform.shell import quote
+from dcnr.system.sizes import mb
 
 if TYPE_CHECKING:
     from huggingface_hub import HfFileMetadata

@@ -17,7 +17,7 @@ from dcnr.model.graph import CostSpec, Definition, MetricSpec, network_id
 from dcnr.model.network import KernelGroup, Network, VNodeInfo, required_group
 from dcnr.model.node_type import FLOATING, taken
 from dcnr.model.output_checks import check_ends
-from dcnr.model.types import NAMED_MOST, fewer
+from dcnr.name_lists import NAMED_MOST, fewer
 
 
 def analyse(definition: Definition, *, with_adapters: bool = False) -> Network:

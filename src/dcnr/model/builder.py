@@ -36,7 +36,8 @@ from dcnr.model.node_type import (
     TensorSpec,
     taken,
 )
-from dcnr.model.types import CATALOGUE, find_type, nearest, normalise_config
+from dcnr.model.types import CATALOGUE, find_type, normalise_config
+from dcnr.name_lists import nearest
 
 _SHORT = {"alias": "shared_weight_alias", "tie": "tie_weight_alias"}
 

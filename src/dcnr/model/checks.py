@@ -29,7 +29,8 @@ from dcnr.model.node_type import (
 )
 from dcnr.model.slots import SlotFeed, assign_slots, slot_numbers
 from dcnr.model.tensor_types import TENSOR_TYPES_KEY, typed
-from dcnr.model.types import NAMED_MOST, OPTIMIZER_KEYS, cut, fewer, find_type, nearest, normalise_config
+from dcnr.model.types import OPTIMIZER_KEYS, cut, find_type, normalise_config
+from dcnr.name_lists import NAMED_MOST, fewer, nearest
 
 MORE = "and more: fix these first"
 """Final message once the limit of ``network_problems`` reported problems is reached."""

@@ -25,11 +25,6 @@ _KERNEL_COPIES = 2
 """Copies of a bank of the adapters' weights that the native kernels keep, and as many of its gradients."""
 
 
-def mb(size_bytes: int) -> str:
-    """Formats a size in MiB, for messages."""
-    return f"{size_bytes / 2**20:,.1f} MiB"
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Memory:
     """Estimated memory of VNodes on one host, in bytes by purpose."""

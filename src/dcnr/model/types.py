@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
-import heapq
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -24,6 +22,7 @@ from dcnr.model.node_type import (
     TensorSpec,
 )
 from dcnr.model.released import RELEASED_NAMES
+from dcnr.name_lists import nearest
 
 OPTIMIZER_KEYS: Final = ("optimizer", "lr_scale", "weight_decay", "trainable", "init", "init_std", "output_init_std")
 """Config keys for training and initializing a weight. Only the node that owns it may have them, not one that is tied to it."""
@@ -80,14 +79,8 @@ COMMON_KEYS: Final[tuple[Key, ...]] = (
         about="GGUF types in which releases store this VNode's matrices, as in `weight=Q4_K`. `dcnr model import-gguf` sets it.",
     ),
 )
-ALIKE_LENGTH_MOST: Final = 64
-"""Longest unknown name that gets a "did you mean" suggestion, because the search's work grows with the square of the length."""
-COMPARED_MOST: Final = 50
-"""Number of candidates for a "did you mean" suggestion, those with the most similar letters, that are compared in detail."""
 PROBLEM_MOST: Final = 1000
 """Maximum characters of one validation error of a model. The middle of a longer one is left out."""
-NAMED_MOST: Final = 20
-"""Limit on the nodes shown for a cycle, and on the unknown names that get a suggestion. A hostile file could have thousands."""
 KEYS_MOST: Final = 64
 """Largest number of config keys of a node: more than twice as many as any type has. Each unknown key costs a search."""
 
@@ -177,28 +170,6 @@ def takes_text(type_name: str, name: str) -> bool:
 def orthogonalised(type_name: str, parameter: ParameterSpec) -> bool:
     """Whether Muon trains this parameter, if it is the node's optimizer. AdamW trains the others."""
     return CATALOGUE[type_name].orthogonalised and len(parameter.shape) == 2
-
-
-def nearest(name: str, known: Sequence[str], otherwise: str = "") -> str:
-    """Suggests the most similar known name for a message; else ``otherwise``, or a list of all names."""
-    close: list[str] = []
-    if len(name) <= ALIKE_LENGTH_MOST:
-        letters = set(name)
-
-        def difference(other: str) -> tuple[int, int]:
-            return (len(letters.symmetric_difference(other)), abs(len(other) - len(name)))
-
-        short = (other for other in known if len(other) <= ALIKE_LENGTH_MOST)
-        close = difflib.get_close_matches(name, heapq.nsmallest(COMPARED_MOST, short, key=difference), n=1)
-    return repr(close[0]) if close else otherwise or f"one of {', '.join(known)}"
-
-
-def fewer(names: list[str], most: int = NAMED_MOST) -> list[str]:
-    """Shortens a list of names for a message to about ``most``, by leaving out the middle ones."""
-    if len(names) <= most:
-        return names
-    half = most // 2
-    return [*names[:half], f"{len(names) - 2 * half} more", *names[-half:]]
 
 
 def cut(problem: str) -> str:

@@ -6,12 +6,12 @@ from collections.abc import Iterable
 
 from dcnr.ids import PeerId
 from dcnr.membership.roster import Node
-from dcnr.model.memory import mb
-from dcnr.model.types import fewer
+from dcnr.name_lists import fewer
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.session.eligibility import missing_software
+from dcnr.system.sizes import mb
 
 
 def why_idle(

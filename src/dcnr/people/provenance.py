@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from dcnr.model.types import fewer
+from dcnr.name_lists import fewer
 from dcnr.people.votes import describe
 from dcnr.protocol.releases import UncheckedSteps
 

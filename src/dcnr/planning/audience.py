@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from dcnr.client.blocking import Client
 from dcnr.membership.names import name_of
-from dcnr.model.types import fewer
+from dcnr.name_lists import fewer
 from dcnr.planning.candidates import readers
 from dcnr.planning.inputs import PlannedData, PlannedModel
 from dcnr.protocol.messages import NodeInfo

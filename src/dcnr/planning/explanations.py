@@ -15,7 +15,7 @@ from dcnr.client.requests import ENDED_STATES
 from dcnr.errors import UnknownName, UsageError
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.rewrite import computed_in
-from dcnr.model.types import fewer, nearest
+from dcnr.name_lists import fewer, nearest
 from dcnr.orchestrator.placement.cost import predicted
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Problem
 from dcnr.orchestrator.placement.search import solve

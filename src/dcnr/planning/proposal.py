@@ -12,7 +12,6 @@ from dcnr.model.audit_memory import auditor_memory
 from dcnr.model.inference_memory import memory
 from dcnr.model.kv_cache_support import precision_for
 from dcnr.model.lora import INT8, LoRA
-from dcnr.model.memory import mb
 from dcnr.model.memory_budget import Demand, Priority, needed_bytes
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
@@ -23,6 +22,7 @@ from dcnr.planning.inputs import PlannedData, planned_recipe
 from dcnr.planning.recommended import FOR_COMMUNITIES, unquantized
 from dcnr.planning.suggestions import fine_tuning_forecast, serving_forecast
 from dcnr.session.demands import replica_demand, training_demand
+from dcnr.system.sizes import mb
 from dcnr.training.defaults import DataSize
 
 CORE_GFLOPS: Final = 60.0

@@ -6,9 +6,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from dcnr.ids import AUDIT, SERVING, SessionId, is_temporary
-from dcnr.model.memory import mb
+from dcnr.protocol.heartbeats import describe_replica
 from dcnr.protocol.messages import Quarantined, ServingState, Status, WorkerRestart
 from dcnr.reason_codes import code_of
+from dcnr.system.sizes import mb
 
 ADVICE = (
     "Faulty memory and overclocking are the usual causes: `dcnr doctor --compute` tests the machine. If it has a GPU, `dcnr doctor "
@@ -102,30 +103,6 @@ def _purpose(session: SessionId) -> str:
     if session.startswith(AUDIT):
         return "(to check another PNode)"
     return "(for requests)" if session.startswith(SERVING) else f"(session {session[:12]})"
-
-
-def describe_replica(serving: ServingState) -> str:
-    """Describes the state of one inference replica or streaming auditor."""
-    name = repr(serving.name or serving.serving[:12])
-    if serving.is_auditor:
-        if serving.state == "failed":
-            return f"unable to audit {name}: {serving.reason}"
-        idle = "preparing to audit" if serving.state == "loading" else "ready to audit"
-        return f"{'auditing' if serving.open else idle} the responses of {name}"
-    match serving.state:
-        case "ready":
-            doing = "serving" if serving.open else "ready for"
-            # A whole replica has measured its speed when it is ready.
-            detail = f"{serving.tokens_per_s:.0f} tokens/s" if serving.tokens_per_s else "a pipeline stage"
-            if serving.gpu is not None:
-                return f"{doing} inference requests to {name} {serving.gpu.sentence}"
-            return f"{doing} inference requests to {name} ({detail})"
-        case "loading":
-            return f"loading {name} for inference"
-        case "ending":
-            return f"finishing the last inference requests to {name}"
-        case _:
-            return f"unable to serve {name}: {serving.reason}"
 
 
 def sentence(activity: Activity, status: Status | None, reason: str, moment: Callable[[float], str] = str) -> str:

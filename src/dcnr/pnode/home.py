@@ -13,11 +13,11 @@ from dcnr.config import Limits
 from dcnr.errors import DISK_LIMIT
 from dcnr.ids import SHARED, PeerId, SessionId, Sha256, is_temporary, shared
 from dcnr.machine import Effect, Evict, HomeScanned, Instant, ScanHome
-from dcnr.model.memory import mb
 from dcnr.pnode.data_parallel.sessions import ContributorSessions
 from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.weight_cache import WeightCache
 from dcnr.protocol import messages as m
+from dcnr.system.sizes import mb
 
 
 class HomeCollector:

@@ -193,3 +193,27 @@ class Heartbeat(Message):
     """The disk of the PNode's home: sent on a new link, and after each scan."""
     exiting: bool = False
     """Whether the PNode exits after its handover, also if its VNodes have nowhere to go. It implies ``leaving``."""
+
+
+def describe_replica(serving: ServingState) -> str:
+    """Describes the state of one inference replica or streaming auditor."""
+    name = repr(serving.name or serving.serving[:12])
+    if serving.is_auditor:
+        if serving.state == "failed":
+            return f"unable to audit {name}: {serving.reason}"
+        idle = "preparing to audit" if serving.state == "loading" else "ready to audit"
+        return f"{'auditing' if serving.open else idle} the responses of {name}"
+    match serving.state:
+        case "ready":
+            doing = "serving" if serving.open else "ready for"
+            # A whole replica has measured its speed when it is ready.
+            detail = f"{serving.tokens_per_s:.0f} tokens/s" if serving.tokens_per_s else "a pipeline stage"
+            if serving.gpu is not None:
+                return f"{doing} inference requests to {name} {serving.gpu.sentence}"
+            return f"{doing} inference requests to {name} ({detail})"
+        case "loading":
+            return f"loading {name} for inference"
+        case "ending":
+            return f"finishing the last inference requests to {name}"
+        case _:
+            return f"unable to serve {name}: {serving.reason}"

@@ -26,14 +26,13 @@ from dcnr.errors import (
     UsageError,
 )
 from dcnr.membership.invite import is_invite, parse_invite
-from dcnr.orchestrator.community.charter_log import charter_key
-from dcnr.orchestrator.ownership import leases
 from dcnr.platform.durable import TEMPORARY, lock, open_file, remove, replacing
 from dcnr.protocol.messages import InspectStandby, Message, StandbyCopy
 from dcnr.roles.client import connect_async
 from dcnr.roles.joining import known_charters, stored_charters
 from dcnr.roles.state import copy_home, joined_home, standby_home, state_folder
 from dcnr.runtime.ports import Store
+from dcnr.session import leases
 from dcnr.session.lineage import SUPERSEDED
 from dcnr.session.release import WEIGHTS
 from dcnr.store.backup.archive import Archive, Description, Progress, begins_as_backup
@@ -46,6 +45,7 @@ from dcnr.store.standby.remote import RemoteStore
 from dcnr.store.standby.served import ServedMirror
 from dcnr.system import clock
 from dcnr.trust.charter import Charters
+from dcnr.trust.store_keys import charter_key
 
 _ATTEMPTS, _RETRY_S = 3, 1.0
 """Attempts to reach a server, and the pause between them, before it counts as gone."""

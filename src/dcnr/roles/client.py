@@ -390,7 +390,7 @@ def local(
     gpu_memory_bytes: int = 0,
 ) -> LocalClient:
     """``dcnr.local``: a network in child processes; leaving the ``with`` block ends it. See :class:`LocalClient`."""
-    from dcnr.roles.gpu import check_device
+    from dcnr.runtime.devices import check_device
 
     if type(gpu_memory_bytes) is not int or gpu_memory_bytes < 0:
         raise UsageError(f"gpu_memory_bytes must be an integer of at least 0, found {gpu_memory_bytes!r}")

@@ -21,7 +21,6 @@ from dcnr.errors import DCNRError
 from dcnr.machine import Effect, Event, Instant, Persist
 from dcnr.membership.community import COMMUNITY, SavedCommunity, recall, remembered
 from dcnr.membership.identity import peer_of
-from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.standby.copy_age import AGE, CopyAge
 from dcnr.platform import processes
 from dcnr.platform.durable import read_file, remove, replace_durably
@@ -49,6 +48,7 @@ from dcnr.system.home import community_of
 from dcnr.system.home_lock import lock_home
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
+from dcnr.trust.store_keys import charter_key
 
 _WATCH_S = 1.0
 """Interval at which the copy saves what has changed, and tells its volunteer."""

@@ -12,7 +12,6 @@ from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Unavailable
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
-from dcnr.model.memory import mb
 from dcnr.model.packed_base import whole_base
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.platform.durable import replace_whole
@@ -20,6 +19,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT, FORMAT, Release
 from dcnr.system.home import HomeFolder
 from dcnr.system.home_cleanup import DISK_WARNING
+from dcnr.system.sizes import mb
 
 logger = logging.getLogger("dcnr.roles.pnode")
 

@@ -16,7 +16,7 @@ from dcnr.json_documents import parsing
 from dcnr.platform import allocator, machine, processes
 from dcnr.platform.durable import open_file
 from dcnr.roles.child import open_pipes
-from dcnr.roles.serving import KERNEL_CACHE, chosen_target
+from dcnr.roles.kernel_choice import KERNEL_CACHE, chosen_target
 from dcnr.runtime import frames
 
 

@@ -10,7 +10,6 @@ import ctypes
 import json
 import logging
 import os
-import re
 import sys
 import threading
 from concurrent.futures import Future
@@ -26,30 +25,14 @@ from dcnr.reason_codes import code_of
 from dcnr.roles.child import open_pipes
 from dcnr.runtime import frames
 from dcnr.runtime.ports import Parcel
-from dcnr.workers.gpu.faults import FAULTS
 
 logger = logging.getLogger("dcnr.roles.pnode")
 
 STATUS = "gpu.json"
 """File in a PNode's home with the newest :class:`GpuReport`, for ``dcnr doctor``."""
-_DEVICE = re.compile(
-    r"auto|cpu|mps|(cuda|vulkan)(:\d{1,3})?|emulated(:[a-z][a-z0-9]*(@\d{1,9})?(,[a-z][a-z0-9]*(@\d{1,9})?)*)?"
-)
 _REASON_CHARACTERS = 200
 _NVIDIA_DRIVER = "nvcuda.dll" if sys.platform == "win32" else "libcuda.so.1"
 """The library that CUDA's runtime loads."""
-
-
-def check_device(device: str) -> str:
-    """Returns the value of ``--device`` in lower case. Raises :class:`UsageError` if it is unknown."""
-    if not _DEVICE.fullmatch(name := str(device).strip().lower()):
-        raise UsageError(f"device must be auto, cpu, cuda:N, mps or vulkan:N, found {device!r}", argument="device")
-    for fault in re.findall(r"[:,]([a-z]\w*)", name):
-        if fault not in FAULTS:
-            raise UsageError(
-                f"device {name}: expected the faults {', '.join(FAULTS)}, found {fault!r}", argument="device"
-            )
-    return name
 
 
 def check_serving_device(device: str, *, gpu: bool) -> None:

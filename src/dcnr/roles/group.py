@@ -40,8 +40,8 @@ async def lead(
     tell: Callable[[str], None],
 ) -> Leader:
     """Make this PNode the leader of a group of LAN machines: listen at ``address``, and tell how to join. Raises :class:`AddressInUse`."""
-    from dcnr.model.memory import mb
     from dcnr.runtime.keys import open_secret
+    from dcnr.system.sizes import mb
     from dcnr.transport.grpc.group import GroupCredentials, Leader
 
     def on_change(members: tuple[Member, ...]) -> None:
@@ -93,9 +93,9 @@ def run_member(
         own = replace(own, gflops=threads * own.gflops, kernel_gflops=threads * own.kernel_gflops)
         own = replace(own, threads=threads, contributing_class=own.numeric_class)
         from dcnr.model.int8_base import INT8_CLASS
-        from dcnr.model.memory import mb
         from dcnr.roles.int8_training import chosen_engines
         from dcnr.runtime.watchdog import Backoff, WatchedExecutor
+        from dcnr.system.sizes import mb
         from dcnr.training.recipe import LORA_INT8
         from dcnr.transport.grpc.group import GroupCredentials, GroupRefused, lend
         from dcnr.workers.data_parallel.remote_partition import PartitionServer

@@ -12,7 +12,7 @@ from dcnr.errors import ComputeError, UsageError
 from dcnr.installation import extra_command
 from dcnr.kernels.target import cache_in
 from dcnr.model.int8_base import NO_KERNELS
-from dcnr.roles.serving import KERNEL_CACHE, KERNELS, chosen_target
+from dcnr.roles.kernel_choice import KERNEL_CACHE, KERNELS, chosen_target
 
 if TYPE_CHECKING:
     from dcnr.compute.engine import Engine, Engines

@@ -17,8 +17,6 @@ from dcnr.membership.gossip import Presence
 from dcnr.membership.identity import RECORD, PeerRecord, peer_of, sign
 from dcnr.membership.invite import Invite, copy_seed
 from dcnr.membership.names import invented
-from dcnr.orchestrator.community.admissions import decision_key
-from dcnr.orchestrator.community.charter_log import VERSION_FENCE, charter_key
 from dcnr.platform import files
 from dcnr.platform.durable import read_file, remove, replace_durably, replace_whole, replacing, sync_folder
 from dcnr.protocol.messages import Descriptor, Join, Joined, Signed
@@ -30,6 +28,7 @@ from dcnr.system.home import HomeFolder, community_of
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
 from dcnr.trust.charter import Charter, Charters, id_of
+from dcnr.trust.store_keys import VERSION_FENCE, charter_key, decision_key
 
 logger = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from dcnr.errors import DCNRError
 from dcnr.kernels.target import cache_in, find_target
 from dcnr.roles.child import json_lines
 from dcnr.roles.int8_training import why_no_int8_training
-from dcnr.roles.serving import KERNEL_CACHE, chosen_target
+from dcnr.roles.kernel_choice import KERNEL_CACHE, chosen_target
 
 logger = logging.getLogger("dcnr")
 

@@ -16,7 +16,6 @@ from dcnr.data.remote.opening import open_sources
 from dcnr.data.remote.tables import RemoteTables
 from dcnr.dataservice.service import DataService
 from dcnr.errors import NotFound, Refused, Unavailable
-from dcnr.orchestrator.ownership.leases import last_start, lease_key
 from dcnr.orchestrator.phase import ENDED
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.primary import PrimaryRole
@@ -35,6 +34,7 @@ from dcnr.runtime.ports import ClientCalls, EventSink, Store
 from dcnr.runtime.shared_store import SharedStore
 from dcnr.runtime.store_space import SpaceWatch
 from dcnr.runtime.worker import ThreadWorker
+from dcnr.session.leases import last_start, lease_key
 from dcnr.session.lineage import Lineage
 from dcnr.store.format import migrate
 from dcnr.store.mirror import starting

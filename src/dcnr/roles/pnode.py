@@ -19,10 +19,11 @@ from dcnr.membership.invite import Invite
 from dcnr.platform import allocator, processes
 from dcnr.protocol.messages import Capabilities
 from dcnr.roles.capabilities import measure_capabilities
-from dcnr.roles.gpu import check_device, check_serving_device
+from dcnr.roles.gpu import check_serving_device
+from dcnr.roles.kernel_choice import KERNEL_CACHE
 from dcnr.roles.pnode_options import PNodeOptions
 from dcnr.roles.process import Restart, end_process, process_in, supervised
-from dcnr.roles.serving import KERNEL_CACHE
+from dcnr.runtime.devices import check_device
 from dcnr.system.addresses import is_local
 from dcnr.system.home_cleanup import KERNELS
 

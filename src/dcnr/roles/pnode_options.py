@@ -52,7 +52,7 @@ def _nonzero(advice: str, text: str, option: str) -> int:
 
 
 def _device(text: str, option: str) -> str:
-    from dcnr.roles.gpu import check_device
+    from dcnr.runtime.devices import check_device
 
     return check_device(text or "auto")
 

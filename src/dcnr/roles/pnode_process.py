@@ -27,7 +27,6 @@ from dcnr.installation import has_torch
 from dcnr.machine import AddressesChanged, GroupChanged, Member, MemoryOffered, Pause
 from dcnr.membership.identity import sign
 from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, ReachabilityVerdict, whom_to_ask
-from dcnr.model.memory import mb
 from dcnr.model.weight_formats import GGUF_FORMAT
 from dcnr.platform import allocator, children, processes
 from dcnr.platform.cores import physical_cores
@@ -68,6 +67,7 @@ from dcnr.store.folder import FolderStore
 from dcnr.store.nearby import NearbyTransfer, with_copied_pieces
 from dcnr.system.addresses import is_local
 from dcnr.system.home import HomeFolder
+from dcnr.system.sizes import mb
 from dcnr.system.throttle import Throttle
 from dcnr.training.recipe import LORA_INT8
 from dcnr.transport.grpc.client import OrchestratorClient

@@ -14,9 +14,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dcnr.errors import DCNRError, UsageError
+from dcnr.errors import DCNRError
 from dcnr.platform import allocator
 from dcnr.roles.child import open_pipes
+from dcnr.roles.kernel_choice import KERNEL_CACHE, KERNELS, chosen_target
 from dcnr.runtime.frames import Pipes
 
 if TYPE_CHECKING:
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("dcnr")
 
-KERNELS, KERNEL_CACHE = "DCNR_KERNELS", "DCNR_KERNEL_CACHE"
 FALLBACK = "torch serves many times more slowly, and only machines like this one give the same tokens"
 
 
@@ -133,16 +133,6 @@ def chosen_backend(precision: str, threads: int) -> Backend:
     if not (target := chosen_target()):
         return Backend(target=None, threads=threads, fallback=f"{KERNELS} is torch")
     return find_backend(precision, threads, target)
-
-
-def chosen_target() -> str:
-    """The name of the kernel target that :data:`KERNELS` chooses; '' = torch. Raises :class:`UsageError` if it names none."""
-    from dcnr.kernels.target import NATIVE, TARGETS
-
-    target = os.environ.get(KERNELS, "").lower() or NATIVE
-    if target not in (*TARGETS, "torch"):
-        raise UsageError(f"{KERNELS}: found {target!r}, expected one of {', '.join(TARGETS)}, torch")
-    return "" if target == "torch" else target
 
 
 def protobuf_codec() -> Codec:

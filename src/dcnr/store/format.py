@@ -17,8 +17,8 @@ from dcnr.config import STORE_FORMAT, Limits
 from dcnr.errors import CorruptObject, NotFound, StoreUnavailable
 from dcnr.ids import PeerId
 from dcnr.model.graph import json_bytes
-from dcnr.orchestrator.ownership import leases
 from dcnr.runtime.ports import Store
+from dcnr.session import leases
 from dcnr.session.lineage import IDENTITY_KEY
 
 _LEAST_LEASES = 2

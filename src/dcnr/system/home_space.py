@@ -20,8 +20,8 @@ from typing import NamedTuple
 
 from dcnr.config import LIMITS
 from dcnr.ids import SessionId, is_sha256
-from dcnr.model.memory import mb
 from dcnr.system.home_cleanup import CACHES, LOGS, OWN_NAMES, PERSISTED, ROTATED_LOGS, session_folders
+from dcnr.system.sizes import mb
 
 _BLOCK_BYTES = 4096
 """Unit in which file systems allocate space. Each file and folder counts as at least one, so that small files are not free."""

@@ -13,11 +13,10 @@ from pathlib import Path
 from typing import Any
 
 from dcnr.errors import UsageError
-from dcnr.model.memory import mb
 from dcnr.platform import files
 from dcnr.platform.durable import read_file, replacing
 from dcnr.pnode.limits import DAY_MINUTES, DAYS, WEEK_MINUTES, Hours, VolunteerLimits
-from dcnr.system.sizes import parse_rate, parse_size_from
+from dcnr.system.sizes import mb, parse_rate, parse_size_from
 
 SETTINGS = "join.json"
 PAUSED = "paused"

@@ -48,3 +48,8 @@ def duration(seconds: float) -> str:
     parts = ((whole // 86400, "d"), (whole // 3600 % 24, "h"), (whole // 60 % 60, "min"), (whole % 60, "s"))
     first = next((i for i, (count, _) in enumerate(parts) if count), len(parts) - 1)
     return " ".join(f"{count} {unit}" for count, unit in parts[first : first + 2])
+
+
+def mb(size_bytes: int) -> str:
+    """Formats a size in MiB, for messages."""
+    return f"{size_bytes / 2**20:,.1f} MiB"

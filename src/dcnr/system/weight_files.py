@@ -23,7 +23,6 @@ from pathlib import Path
 from dcnr.config import LIMITS
 from dcnr.errors import DISK_LIMIT, CorruptObject
 from dcnr.ids import Sha256, is_sha256
-from dcnr.model.memory import mb
 from dcnr.model.packed_base import PackedBase
 from dcnr.model.weight_formats import GGUF_COPY, OBJECT, PACKED
 from dcnr.platform import files
@@ -31,6 +30,7 @@ from dcnr.platform.durable import TEMPORARY, Content, open_file, pieces, remove,
 from dcnr.session.pieces import Piece
 from dcnr.system.home_cleanup import cached_files
 from dcnr.system.home_space import HomeSpace, on_disk
+from dcnr.system.sizes import mb
 
 _WHOLE, _PARTIAL = OBJECT, ".part"
 _DERIVED = PACKED, GGUF_COPY

@@ -16,7 +16,7 @@ from dcnr.errors import InvalidData, UsageError
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import CostSpec, Definition, InputSpec, Position
 from dcnr.model.network import Network
-from dcnr.model.types import nearest
+from dcnr.name_lists import nearest
 from dcnr.training.dataset import Column, listed
 
 Pairs = tuple[tuple[str, str], ...]

@@ -24,7 +24,7 @@ from dcnr.errors import InvalidData
 from dcnr.ids import DatasetId, Sha256, is_sha256, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.model.node_type import AXES_MOST
-from dcnr.model.types import fewer
+from dcnr.name_lists import fewer
 from dcnr.training.origin import Origin, origin_problem
 
 ITEM_BYTES = {"uint16": 2, "uint32": 4, "int64": 8, "float32": 4, "float64": 8}

@@ -588,7 +588,7 @@ def _expect_made(what: str, value: object, kind: type, makers: Sequence[Callable
     """Raises :class:`UsageError` unless ``value`` is an optimizer or schedule object. For ``"adamw"``, it suggests ``dcnr.AdamW(...)``."""
     if isinstance(value, kind):
         return
-    from dcnr.model.types import nearest  # Loads all node types, which `dcnr --help` does not need.
+    from dcnr.name_lists import nearest
 
     names = {maker.__name__.lower(): f"dcnr.{maker.__name__}(...)" for maker in makers}
     word = value if isinstance(value, str) else getattr(value, "__name__", "")

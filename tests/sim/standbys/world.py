@@ -20,13 +20,13 @@ from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.world import World
 from dcnr.errors import Refused
 from dcnr.membership.community import COMMUNITY, recall
-from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.people.directory import Directory, key_sha256
 from dcnr.people.log import SNAPSHOTS
 from dcnr.pnode.continuation import CONTINUATION
 from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.session.standby import PREFIX
 from dcnr.trust.charter import read_charter
+from dcnr.trust.store_keys import charter_key
 from tests.sim.standbys.loop import ProcessLoop
 from tests.sim.standbys.site import Site
 

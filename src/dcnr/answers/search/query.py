@@ -8,11 +8,8 @@ from dataclasses import dataclass
 from sqlite3 import Connection
 
 from dcnr.answers.search.keywords import Keywords
-from dcnr.answers.search.question import Question, read_question
+from dcnr.answers.search.question import Question, read_question, topic_of
 from dcnr.documents.language.folding import fold_for_search
-
-_TURNS = 4
-"""Number of earlier questions that are searched for the conversation's topic."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,17 +59,6 @@ def _as_question(text: str) -> str:
     text = text.strip()
     text = text[:1].upper() + text[1:]
     return f"{text}?" if text[-1:].isalnum() else text
-
-
-def topic_of(questions: Sequence[str]) -> list[Question]:
-    """Returns the earlier questions of a conversation that give the last one its topic, the oldest first."""
-    earlier: list[Question] = []
-    for question in map(read_question, reversed(questions[:-1][-_TURNS:])):
-        if question.terms:
-            earlier.insert(0, question)
-            if not question.refers_back:
-                break
-    return earlier
 
 
 def read_query(db: Connection, questions: Sequence[str]) -> Query | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from dcnr.documents.language.dates import find_dates
@@ -91,3 +92,18 @@ def read_question(text: str) -> Question:
     )
     only_courtesy = courtesy and not weights and (is_personal or "?" not in text or given.keys() == courtesy)
     return Question(text, content, has_compounds, dict(weights), bool(refers_back) and not only_courtesy)
+
+
+_TURNS = 4
+"""Number of earlier questions that are searched for the conversation's topic."""
+
+
+def topic_of(questions: Sequence[str]) -> list[Question]:
+    """Returns the earlier questions of a conversation that give the last one its topic, the oldest first."""
+    earlier: list[Question] = []
+    for question in map(read_question, reversed(questions[:-1][-_TURNS:])):
+        if question.terms:
+            earlier.insert(0, question)
+            if not question.refers_back:
+                break
+    return earlier

@@ -393,7 +393,7 @@ def _numeric(against: Path | None, json: bool) -> None:
 
 def _device(device: str, json: bool) -> None:
     from dcnr.cli.doctor.device import device_report
-    from dcnr.roles.gpu import check_device
+    from dcnr.runtime.devices import check_device
 
     report = device_report(check_device(device))
     if json:

@@ -12,11 +12,11 @@ from pathlib import Path
 
 from dcnr.cli.identity import open_identity
 from dcnr.errors import Refused, UsageError
-from dcnr.orchestrator.ownership import leases
 from dcnr.platform.durable import replacing
 from dcnr.roles.joining import has_charter, stored_community
 from dcnr.roles.state import state_folder
 from dcnr.runtime.keys import PrivateKey
+from dcnr.session import leases
 from dcnr.store.mirror.layout import HANDOVER, LASTING
 from dcnr.store.mirror.objects import first, listed, read
 from dcnr.store.opening import examine_store, open_store

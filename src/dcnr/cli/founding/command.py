@@ -278,7 +278,7 @@ def _locked() -> Iterator[None]:
 def _check_unused() -> None:
     """Raises :class:`Refused` if a founding would replace or hide anything of this user, and :class:`AddressInUse`."""
     from dcnr.cli.service.definition import installed
-    from dcnr.orchestrator.community.charter_log import charter_key
+    from dcnr.trust.store_keys import charter_key
 
     own, local = state_folder() / "orchestrator", state_folder() / "up"
     for home, sign in ((own, own / "store"), (own, own / "boot"), (local, local / "store" / charter_key(1))):

@@ -9,8 +9,8 @@ from typing import Any
 from dcnr.client.dashboard.runs import WatchedRun
 from dcnr.membership.names import name_of
 from dcnr.membership.reachability import in_words
-from dcnr.pnode.activity import describe_replica
 from dcnr.protocol import messages as m
+from dcnr.protocol.heartbeats import describe_replica
 
 STATES = ("working", "waiting", "paused", "silent", "unreachable", "gone", "distrusted", "quarantined", "excluded")
 """The states of a PNode in the dashboard and in an orchestrator's metrics."""

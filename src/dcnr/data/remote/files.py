@@ -22,8 +22,8 @@ from dcnr.data.remote.web import Web, WebPage, shown
 from dcnr.errors import InvalidData, NotInThisVersion, Refused, Unavailable, UsageError
 from dcnr.installation import extra_command
 from dcnr.model.io.file_kinds import is_data, is_of_program
-from dcnr.model.memory import mb
 from dcnr.platform.durable import portable_name
+from dcnr.system.sizes import mb
 
 if TYPE_CHECKING:
     from dcnr.data.remote.buckets import Buckets

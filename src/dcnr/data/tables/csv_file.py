@@ -33,7 +33,7 @@ from dcnr.data.tables.series import Contents, Series, TableOptions, index_notes
 from dcnr.data.text_files import INVALID_BYTE, encoding_of_file, open_text
 from dcnr.decoding import undecodable
 from dcnr.errors import InvalidData
-from dcnr.model.types import fewer
+from dcnr.name_lists import fewer
 from dcnr.platform.shell import quote
 from dcnr.training.dataset import listed
 

@@ -23,7 +23,7 @@ from dcnr.data.tables.parquet import read_parquet, uncompressed_bytes
 from dcnr.data.tables.series import MISSING_REMEDY, Arrays, Contents, Series, TableOptions, composed, numbered
 from dcnr.errors import InvalidData
 from dcnr.model.io.file_kinds import NUMPY, PARQUET, SEPARATED
-from dcnr.model.types import fewer
+from dcnr.name_lists import fewer
 from dcnr.platform.shell import quote
 from dcnr.training.conversion import converted, exactly
 from dcnr.training.dataset import kept_name, listed

@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dcnr.errors import InvalidData, UsageError
-from dcnr.model.types import nearest
+from dcnr.name_lists import nearest
 from dcnr.training.columns import RANGE, spelled
 from dcnr.training.dataset import listed
 

@@ -46,7 +46,7 @@ from dcnr.planning.inputs import planned_data, planned_model
 from dcnr.planning.session import session_forecast
 from dcnr.planning.training import Plan, plan_training
 from dcnr.roles.capabilities import default_memory_bytes
-from dcnr.roles.serving import chosen_target
+from dcnr.roles.kernel_choice import chosen_target
 from dcnr.training.chat import Example
 from dcnr.training.defaults import DataSize, batches
 from dcnr.training.rows import dataset_row

@@ -22,9 +22,10 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.checks import MORE
 from dcnr.model.graph import UNSPECIFIED, CostSpec, Definition, Edge, InputSpec, MetricSpec, Node, OutputSpec, Position
-from dcnr.model.memory import mb
 from dcnr.model.network import Network
-from dcnr.model.types import cut, nearest, takes_text
+from dcnr.model.types import cut, takes_text
+from dcnr.name_lists import nearest
+from dcnr.system.sizes import mb
 
 _PRECISIONS = ("precision", "param_precision", "activation_precision")
 TOP_KEYS = ("name", *_PRECISIONS, "inputs", "nodes", "edges", "outputs", "costs", "metrics")

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from dcnr.ids import PeerId
 from dcnr.membership.names import invented, readable
-from dcnr.model.types import fewer
+from dcnr.name_lists import fewer
 from dcnr.orchestrator.community.rules import reads
 from dcnr.orchestrator.effects import Effects
 from dcnr.session.record import Record

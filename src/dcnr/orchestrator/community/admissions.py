@@ -31,15 +31,15 @@ from dcnr.membership.identity import is_hexadecimal, is_peer_id, may_have
 from dcnr.membership.invite import INVITE_ID_CHARACTERS, SECRET_CHARACTERS, invite_id
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.model.graph import json_bytes
-from dcnr.orchestrator.community.charter_log import VERSION_FENCE, OpenCharterLog, StoredCharters
+from dcnr.orchestrator.community.charter_log import OpenCharterLog, StoredCharters
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.pace import Poll
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
+from dcnr.trust.store_keys import VERSION_FENCE, decision_key
 
 _INVITES = "community/invites/"
-_EXCLUDED = "community/excluded/"
 _NEWS_PER_S = 0.1
 """Rate limit per member for ``CommunityNews``, by which it offers charters that the store lacks, on a new link and after news."""
 _NEWS_BURST = 10.0
@@ -105,10 +105,6 @@ def _parse_invite(data: bytes | None) -> _StoredInvite:
 
 def is_invite_id(text: str) -> bool:
     return is_hexadecimal(text, INVITE_ID_CHARACTERS)
-
-
-def decision_key(number: int) -> str:
-    return f"{_EXCLUDED}{number:020d}"
 
 
 class Admissions:

@@ -9,15 +9,8 @@ from dcnr.machine import Exit
 from dcnr.membership.community import Community
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
+from dcnr.trust.store_keys import charter_key
 from dcnr.trust.takeover import replacement_of
-
-CHARTERS = "charter/"
-VERSION_FENCE = b'{"payload":"","payloadType":"audited training needs DCNR 0.6: upgrade","signatures":[]}'
-"""An entry that is no charter. Version 0.6 has written it into the logs of some communities, and readers skip it."""
-
-
-def charter_key(number: int) -> str:
-    return f"{CHARTERS}{number:020d}"
 
 
 class CharterLog(Protocol):

@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
-from dcnr.model.memory import mb
 from dcnr.orchestrator.placement.problem import Problem
 from dcnr.orchestrator.placement.search import place_updaters, updating_bytes
 from dcnr.orchestrator.session.moves import Moves
 from dcnr.orchestrator.session.views import TrainingView
+from dcnr.system.sizes import mb
 
 
 class UpdaterRecruiting:

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dcnr.errors import Refused
 from dcnr.ids import PeerId
 from dcnr.membership.callers import BECOME_A_MEMBERS
-from dcnr.model.types import fewer
+from dcnr.name_lists import fewer
 from dcnr.orchestrator.community.rules import believes_client, reads
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import UNREADABLE_WEIGHTS

@@ -10,7 +10,6 @@ from dcnr.ids import NetworkId, PeerId
 from dcnr.membership.roster import Node, packed_bytes
 from dcnr.model.compatibility import announced
 from dcnr.model.inference_memory import InferenceMemory
-from dcnr.model.memory import mb
 from dcnr.model.weight_formats import WeightFormat
 from dcnr.orchestrator.community.rules import may_serve_on_gpu, reads, trusts
 from dcnr.orchestrator.effects import Effects
@@ -18,6 +17,7 @@ from dcnr.protocol.heartbeats import ServingState
 from dcnr.protocol.registration import NO_TORCH
 from dcnr.session.gpu_speed import expected_speedup
 from dcnr.session.light_pnodes import is_light
+from dcnr.system.sizes import mb
 from dcnr.training.recipe import (
     INFERENCE,
     LORA,

@@ -10,10 +10,9 @@ renewed early after each write to the store, so that the leases tell everybody w
 from __future__ import annotations
 
 import hashlib
-import json
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any
 
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, StoreList
@@ -21,29 +20,17 @@ from dcnr.membership.discovery import DialTarget
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.store_health import READS, WRITES, StoreHealth
+from dcnr.session.leases import (
+    PREFIX,
+    StoredLease,
+    lease_key,
+    parse_lease,
+)
 
-PREFIX = "orchestrators/"
 ROUNDS = 6
 """Number of polls of the other leases per ``lease_s``. The own lease is renewed at every second one."""
 _IDLE_RENEWALS = 3
 """Number of renewals per ``idle_lease_s``, each with a listing of the leases."""
-_RELEASED = "released"
-"""Field of a lease by which an orchestrator that waits to migrate the store says that its earlier process has ended."""
-
-
-def lease_key(peer: PeerId) -> str:
-    return f"{PREFIX}{peer}/beat"
-
-
-class _StoredLease(NamedTuple):
-    """The content of a lease. The defaults stand for one that is missing or invalid."""
-
-    stamp: tuple[Any, ...] = ()
-    addresses: tuple[str, ...] = ()
-    sessions: tuple[SessionId, ...] = ()
-    blind: bool = False
-    """Whether no PNode is connected to the orchestrator."""
-    duration_s: float = 0.0
 
 
 @dataclass(slots=True, kw_only=True)
@@ -215,7 +202,7 @@ class Leases:
         peers = {PeerId(key.split("/")[1]) for key in listed.keys if key.endswith("/beat")} - {self._me}
         self.alone = not peers
         for peer in [p for p in self._observed if p not in peers]:
-            self._observe(peer, _StoredLease())  # It has never written a lease, or the store does not list it yet.
+            self._observe(peer, StoredLease())  # It has never written a lease, or the store does not list it yet.
         await self._read(peers)
 
     async def _read_living(self) -> None:
@@ -234,7 +221,7 @@ class Leases:
             if not isinstance(event, StoreGot):
                 failure = event.reason
             elif peer != self._me:
-                stored = _parse(event.data)
+                stored = parse_lease(event.data)
                 self._observe(peer, stored)
                 owned.update(stored.sessions)
 
@@ -242,7 +229,7 @@ class Leases:
         self._after_round(frozenset(owned))
         return failure
 
-    def _observe(self, peer: PeerId, stored: _StoredLease) -> None:
+    def _observe(self, peer: PeerId, stored: StoredLease) -> None:
         lease, now = self._observed.setdefault(peer, _ObservedLease()), self._effects.now
         pause_s = self._effects.limits.idle_poll_s if self._is_idle() else self._pause_s
         since_s = min(now - lease.read_at, 2 * pause_s) if lease.read_at is not None else 0.0
@@ -255,43 +242,3 @@ class Leases:
         if lease.link_lost:  # If the orchestrator is alive, it hurries too.
             lease.duration_s = min(lease.duration_s, lease.unchanged_s + self._effects.limits.idle_after_s)
         lease.link_lost, lease.read_at = False, now
-
-
-def last_start(data: bytes) -> int:
-    """The boot number of the orchestrator that wrote a stored lease; 0 = the lease is invalid."""
-    stamp = _parse(data).stamp
-    return int(stamp[0]) if stamp else 0
-
-
-class HeldLease(NamedTuple):
-    addresses: tuple[str, ...]
-    duration_s: float
-
-
-def held(data: bytes, least_s: float) -> HeldLease | None:
-    """Returns a stored lease with a duration of at least ``least_s``; ``None`` = it is invalid or :func:`released`."""
-    stored = _parse(data)
-    if not stored.stamp or json.loads(data).get(_RELEASED):
-        return None
-    return HeldLease(stored.addresses, max(stored.duration_s, least_s))
-
-
-def released(data: bytes) -> bytes:
-    """Marks a stored lease as that of an orchestrator which has ended. Its next renewal drops the mark."""
-    return json_bytes(json.loads(data) | {_RELEASED: True}) if _parse(data).stamp else data
-
-
-def _parse(data: bytes | None) -> _StoredLease:
-    """Parses a stored lease. An invalid one counts as missing."""
-    try:
-        value = json.loads(data or b"")
-        boot, nonce = value["incarnation"]
-        return _StoredLease(
-            stamp=(int(boot), str(nonce), int(value["counter"])),
-            addresses=tuple(str(address) for address in value["addresses"]),
-            sessions=tuple(SessionId(str(session)) for session in value["sessions"]),
-            blind=bool(value.get("blind")),
-            duration_s=float(value.get("duration_s", 0.0)),
-        )
-    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
-        return _StoredLease()

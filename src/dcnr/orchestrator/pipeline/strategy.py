@@ -11,7 +11,6 @@ from dataclasses import replace
 
 from dcnr.ids import PeerId
 from dcnr.membership.roster import Node
-from dcnr.model.memory import mb
 from dcnr.orchestrator.audit.findings import TRAINING_FLOPS
 from dcnr.orchestrator.audit.pipeline.twins import Twins
 from dcnr.orchestrator.phase import Phase
@@ -28,6 +27,7 @@ from dcnr.orchestrator.session.takeover import Adoption, HostProgress, Takeover
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
+from dcnr.system.sizes import mb
 
 
 class PipelineParallel(Strategy):

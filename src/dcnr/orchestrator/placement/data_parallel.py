@@ -13,13 +13,14 @@ from dataclasses import dataclass, replace
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId
 from dcnr.model.int8_memory import recomputed_bytes
-from dcnr.model.memory import RECOMPUTED_WORK, mb
+from dcnr.model.memory import RECOMPUTED_WORK
 from dcnr.orchestrator.placement.cost import SLOWEST_GFLOPS, units_of
 from dcnr.orchestrator.placement.numeric_classes import contributor_class, offered_classes
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
 from dcnr.orchestrator.placement.refusals import possible_contributors, usable
 from dcnr.orchestrator.placement.search import place_updaters, updating_bytes
 from dcnr.session import shards
+from dcnr.system.sizes import mb
 from dcnr.training.recipe import MIXED, MIXED_GRADIENT_BITS, PORTABLE
 from dcnr.trust.tolerance import why_not_mixed
 

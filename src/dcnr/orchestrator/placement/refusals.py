@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
 
-from dcnr.model.memory import mb
-from dcnr.model.types import fewer
+from dcnr.name_lists import fewer
 from dcnr.orchestrator.placement.cost import memory_of, need_of
 from dcnr.orchestrator.placement.problem import Candidate, Problem
 from dcnr.orchestrator.placement.units import Unit
+from dcnr.system.sizes import mb
 from dcnr.training.recipe import (
     HOME_LINKS,
     LORA_INT8,

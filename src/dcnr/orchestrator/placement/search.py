@@ -14,7 +14,6 @@ from itertools import combinations
 
 from dcnr.ids import PeerId
 from dcnr.model.group_partition import VNodes
-from dcnr.model.memory import mb
 from dcnr.orchestrator.placement.cost import (
     SLOWEST_GFLOPS,
     Stages,
@@ -28,6 +27,7 @@ from dcnr.orchestrator.placement.numeric_classes import offered_classes, session
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
 from dcnr.orchestrator.placement.refusals import memory_saving_hint, missing_memory, possible_contributors, usable
 from dcnr.orchestrator.placement.units import merged, paired
+from dcnr.system.sizes import mb
 from dcnr.training.recipe import PORTABLE
 
 IMPROVE_MOST = 1500

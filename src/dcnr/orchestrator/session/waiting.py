@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from dcnr.ids import PeerId, SessionId
-from dcnr.model.types import fewer
+from dcnr.name_lists import fewer
 from dcnr.orchestrator.community.rules import lacks_trusted
 from dcnr.orchestrator.effects import Effects
 from dcnr.trust.expiry import NO_TRUSTED_PNODE

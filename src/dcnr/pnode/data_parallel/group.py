@@ -8,11 +8,12 @@ from functools import partial
 
 from dcnr.machine import Member
 from dcnr.model.group_partition import Capacity, VNodes, cut
-from dcnr.model.memory import contributor_bytes, mb
+from dcnr.model.memory import contributor_bytes
 from dcnr.model.network import Network
 from dcnr.pnode.data_parallel.tasks import Share
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.memory import hosted_bytes
+from dcnr.system.sizes import mb
 from dcnr.training.recipe import Recipe
 
 

@@ -10,7 +10,6 @@ from dcnr.errors import DCNRError
 from dcnr.flow import Flows
 from dcnr.ids import DatasetId, NetworkId, PeerId, SessionId
 from dcnr.machine import Delete, Effect, Instant, Send
-from dcnr.model.memory import mb
 from dcnr.model.memory_budget import Budget, Demand, Priority
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.contributor import ContributorSession
@@ -22,6 +21,7 @@ from dcnr.pnode.memory import PNodeMemory
 from dcnr.pnode.packed_files import mapping
 from dcnr.protocol import messages as m
 from dcnr.session.shards import exchanged_bytes, trained_values
+from dcnr.system.sizes import mb
 
 
 @dataclass(eq=False, repr=False, kw_only=True)

@@ -14,7 +14,6 @@ from dcnr.machine import Admit, Discard, Effect, Emit, Instant, Send, Settle
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.int8_base import INT8_CLASS
-from dcnr.model.memory import mb
 from dcnr.model.memory_budget import Budget, Demand, Priority
 from dcnr.model.network import Network
 from dcnr.model.rewrite import for_serving
@@ -41,6 +40,7 @@ from dcnr.session.light_pnodes import lacks_torch
 from dcnr.session.log import Entry, Kind
 from dcnr.session.record import Record
 from dcnr.session.release import release_in
+from dcnr.system.sizes import mb
 from dcnr.training.columns import Pairs
 
 

@@ -14,7 +14,6 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.lora import is_lora
-from dcnr.model.memory import mb
 from dcnr.model.memory_budget import Budget
 from dcnr.model.packed_base import whole_base
 from dcnr.model.rewrite import SERVING, rewritten
@@ -28,6 +27,7 @@ from dcnr.pnode.inference.replica_memory import ReplicaMemory
 from dcnr.pnode.links import LinkManager
 from dcnr.pnode.weight_cache import Need, Use
 from dcnr.protocol import messages as m
+from dcnr.system.sizes import mb
 
 _NOT_NEEDED = "no orchestrator needs it any more"
 _NOT_SHRUNK = "its responses have kept memory that other work needs"

@@ -10,7 +10,6 @@ from pathlib import Path
 
 from dcnr.errors import CorruptObject, NoCapacity, NotFound, ProtocolError
 from dcnr.ids import SessionId, Sha256
-from dcnr.model.memory import mb
 from dcnr.people.log import TOMBSTONES
 from dcnr.platform import files
 from dcnr.platform.durable import PIECE_BYTES, open_file, sync_tree
@@ -25,6 +24,7 @@ from dcnr.store.mirror.copying import Copier
 from dcnr.store.mirror.logs import ReplayedLog, states
 from dcnr.store.mirror.objects import copy, exists, listed
 from dcnr.store.opening import open_store
+from dcnr.system.sizes import mb
 
 _DEPENDENT_LOGS = ("people/votes/", "people/submissions/", "people/directory/")
 """Key prefixes of the logs whose entries name people, texts, labels, datasets and releases that :mod:`~dcnr.store.mirror.layout` does not know of."""

@@ -18,13 +18,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from dcnr.errors import AlreadyExists, NoCapacity, StoreUnavailable
-from dcnr.model.memory import mb
 from dcnr.platform import files
 from dcnr.platform.durable import open_file, remove, sync_folder
 from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.session.release import WEIGHTS
 from dcnr.store.mirror.layout import LARGE, hash_in
 from dcnr.store.standby.remote import RemoteStore
+from dcnr.system.sizes import mb
 
 _FREE_BYTES = 256 << 20
 """Disk space that downloads leave to the queue, to people's logs and to other programs."""

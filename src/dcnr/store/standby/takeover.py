@@ -10,7 +10,6 @@ from dataclasses import replace
 
 from dcnr.errors import DCNRError, Refused
 from dcnr.membership.community import Community
-from dcnr.orchestrator.community.charter_log import CHARTERS, charter_key
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import Store
 from dcnr.session.standby import REBASED, MirrorCompleted
@@ -22,6 +21,7 @@ from dcnr.store.standby.follower import Follower
 from dcnr.store.standby.remote import RemoteStore
 from dcnr.store.standby.replication import CurrentCopier
 from dcnr.store.standby.served import ServedMirror
+from dcnr.trust.store_keys import CHARTERS, charter_key
 from dcnr.trust.takeover import has_taken_over
 
 _DECISIONS = (*history.LOGS[:-1], CHARTERS, "community/members/", "community/certificates/")

@@ -6,8 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from dcnr.ids import PeerId
-from dcnr.model.memory import mb
-from dcnr.model.types import fewer
+from dcnr.name_lists import fewer
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import WINDOW_MOST
 from dcnr.orchestrator.audit.pipeline.intervals import KEPT_INTERVALS, received_bytes
@@ -17,6 +16,7 @@ from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed
 from dcnr.session.light_pnodes import lacks_torch
 from dcnr.session.log import SessionState
 from dcnr.session.memory import hosted_bytes
+from dcnr.system.sizes import mb
 from dcnr.trust.expiry import NO_TRUSTED_PNODE
 
 _TRAFFIC = "a PNode would receive more in a step than it can keep for auditors: train with a smaller --batch-size"
