@@ -33,7 +33,7 @@ lint:
 	tools/biome check --error-on-warnings
 	.venv/bin/python -m pytest checks
 	.venv/bin/mypy
-	.venv/bin/mypy --platform win32 --cache-dir .mypy_cache/windows --follow-imports skip -p dcnr.platform.windows
+	.venv/bin/mypy --platform win32 --cache-dir .mypy_cache/windows --follow-imports skip -p dcnr.base.platform.windows
 	.venv/bin/lint-imports
 
 format:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.sources import ROOT, SRC
 
-GENERATED = SRC / "dcnr" / "transport" / "grpc" / "generated"
+GENERATED = SRC / "dcnr" / "runtime" / "transport" / "grpc" / "generated"
 
 
 @cache

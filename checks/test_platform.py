@@ -1,4 +1,4 @@
-"""What only one operating system has stays in ``dcnr.platform``, whose sides offer the same."""
+"""What only one operating system has stays in ``dcnr.base.platform``, whose sides offer the same."""
 
 import ast
 import re
@@ -7,14 +7,14 @@ from checks.files import at, code, package_files, report, suite_files
 from tests.portable import is_marked
 from tests.sources import SRC
 
-PLATFORM = SRC / "dcnr" / "platform"
+PLATFORM = SRC / "dcnr" / "base" / "platform"
 MODULES = {"fcntl", "resource", "signal", "termios", "tty", "pty", "pwd", "grp", "msvcrt", "winreg", "_winapi"}
 FUNCTIONS = re.compile(
     r"os\.(exec\w+|spawn\w+|fork|kill|killpg|nice|[gs]etpriority|setsid|setpgid|gete?[ug]id|open|pread|pwrite|fchmod|uname|statvfs)"
     r"|.*\.(add_signal_handler|terminate)"
 )
 """Functions that Windows lacks, or in which it does something else: ``os.open`` opens in text mode, ``terminate`` kills."""
-SIDES = ("dcnr.platform.posix", "dcnr.platform.windows")
+SIDES = ("dcnr.base.platform.posix", "dcnr.base.platform.windows")
 
 
 def is_specific(name: str) -> bool:
@@ -23,7 +23,7 @@ def is_specific(name: str) -> bool:
 
 def test_only_the_platform_package_uses_what_a_system_lacks() -> None:
     report(
-        f"{at(path, line)}: found {name}, expected a function of dcnr.platform"
+        f"{at(path, line)}: found {name}, expected a function of dcnr.base.platform"
         for path in package_files()
         if PLATFORM not in path.parents
         for line, name, *_ in (*code(path).imports, *code(path).calls)

@@ -19,37 +19,40 @@ PURE = (
     "ids",
     "errors",
     "reason_codes",
-    "config",
-    "machine",
-    "flow",
-    "protocol",
+    "base.limits",
+    "base.message",
+    "base.privacy",
+    "base.json_documents",
+    "base.name_lists",
+    "base.sizes",
     "model",
-    "session",
-    "training",
-    "message",
-    "inference_types",
-    "privacy",
-    "json_documents",
-    "membership",
-    "trust",
+    "protocol",
     "documents",
-    "people",
+    "community",
     "orchestrator",
     "pnode",
-    "inference.adapter_turns",
-    "inference.block_manager",
-    "inference.drafts",
-    "inference.prompt_lookup",
-    "inference.scheduler",
-    "inference.sequences",
-    "inference.speeds",
-    "inference.snapshots",
-    "inference.validation",
-    "inference.detokenizer",
-    "inference.sampling_defaults",
-    "inference.special_tokens",
+    "compute.inference.adapter_turns",
+    "compute.inference.block_manager",
+    "compute.inference.drafts",
+    "compute.inference.prompt_lookup",
+    "compute.inference.scheduler",
+    "compute.inference.sequences",
+    "compute.inference.speeds",
+    "compute.inference.snapshots",
+    "compute.inference.validation",
+    "compute.inference.detokenizer",
+    "compute.inference.sampling_defaults",
+    "compute.inference.special_tokens",
 )
-IMPURE = ("model.io", "model.gguf_blocks", "training.conversion")
+IMPURE = (
+    "model.io",
+    "model.gguf_blocks",
+    "model.recipe.conversion",
+    "documents.readers",
+    "orchestrator.process",
+    "pnode.process",
+    "pnode.workers",
+)
 ALLOWED = {
     "__future__",
     "abc",
@@ -71,19 +74,19 @@ ALLOWED = {
 EXTRA = {
     "dcnr.orchestrator.placement.search": {"numpy"},
     # Which peers are in one network.
-    "dcnr.membership.view": {"ipaddress"},
-    "dcnr.membership.reachability": {"ipaddress"},
+    "dcnr.community.membership.view": {"ipaddress"},
+    "dcnr.community.membership.reachability": {"ipaddress"},
     # Whether an address is a loopback address.
     "dcnr.orchestrator.pnodes": {"ipaddress"},
     # The date in the command that renews a charter.
-    "dcnr.trust.expiry": {"datetime"},
+    "dcnr.community.trust.expiry": {"datetime"},
     # A substring test as a function.
     "dcnr.reason_codes": {"operator"},
     # The caller's line for its errors.
     "dcnr.model.builder": {"sys"},
     # The same letters of a name can be spelled in two ways. Messages name options as a shell needs them.
-    "dcnr.training.columns": {"unicodedata", "shlex"},
-    "dcnr.session.numbering": {"shlex"},
+    "dcnr.model.recipe.columns": {"unicodedata", "shlex"},
+    "dcnr.protocol.session.numbering": {"shlex"},
     # Control characters in a document, and whether its date exists.
     "dcnr.documents.content.passages": {"re", "datetime"},
     # Dates and sentences in a document. The word lists are constants that come with the package.
@@ -109,18 +112,21 @@ EXTRA = {
     "dcnr.documents.content.quoted_text": {"re"},
     "dcnr.documents.grounding.quoting": {"re", "textwrap"},
     # Control characters in the instructions.
-    "dcnr.trust.charter": {"re"},
+    "dcnr.community.trust.charter": {"re"},
     # Ids in a text.
-    "dcnr.session.events": {"re"},
-    "dcnr.session.notices": {"re"},
-    "dcnr.membership.names": {"re"},
-    "dcnr.people.joining": {"unicodedata"},
+    "dcnr.protocol.session.events": {"re"},
+    "dcnr.protocol.session.notices": {"re"},
+    "dcnr.community.membership.names": {"re"},
+    "dcnr.community.people.joining": {"unicodedata"},
     # When a result was wrong, in words.
-    "dcnr.trust.ledger": {"datetime"},
+    "dcnr.community.trust.ledger": {"datetime"},
     # "Did you mean ...?" in its errors.
-    "dcnr.model.types": {"difflib"},
+    "dcnr.base.name_lists": {"difflib"},
+    "dcnr.base.sizes": {"re"},
+    "dcnr.documents.language.question": {"re"},
+    "dcnr.documents.grounding.pointer_prompt": {"string"},
 }
-EXPORTS = {"dcnr.model.builder": ("dcnr.model.io.yaml_file", "dcnr.installation", "dcnr.compute.module")}
+EXPORTS = {"dcnr.model.builder": ("dcnr.model.io.yaml_file", "dcnr.base.installation", "dcnr.compute.training.module")}
 """What ``Graph.to_yaml`` and ``Graph.to_torch`` import when they are called. No state machine calls them."""
 HEAVY = ("torch", "grpc", "asyncio")
 
@@ -141,7 +147,7 @@ def test_a_pure_module_imports_only_what_is_allowed() -> None:
         f"{at(path, line)}: found an import of {name}, expected a pure module, or one of ALLOWED or EXTRA"
         for path in pure_files()
         for line, name in code(path).imports
-        if not (is_pure(name) or name in ("dcnr", "dcnr.inference"))
+        if not (is_pure(name) or name in ("dcnr", "dcnr.base", "dcnr.compute.inference"))
         and not name.startswith(EXPORTS.get(module_name(path), ()))
         and (name.split(".")[0] not in ALLOWED | EXTRA.get(module_name(path), set()) or name.startswith("numpy.random"))
     )
@@ -170,7 +176,7 @@ def test_the_check_sees_what_is_loaded() -> None:
 def test_a_pure_package_loads_neither_torch_nor_grpc_nor_asyncio() -> None:
     # The supervisor is what `dcnr up` and `dcnr.local` run in the parent, which starts processes and therefore never
     # loads gRPC.
-    modules = ["dcnr", *map(module_name, pure_files()), "dcnr.runtime.supervisor"]
+    modules = ["dcnr", *map(module_name, pure_files()), "dcnr.runtime.local.supervisor"]
     report_loads(loads(HEAVY, [f"import {module}" for module in modules]))
 
 

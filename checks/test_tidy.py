@@ -4,19 +4,19 @@ import re
 from pathlib import Path
 
 from checks.files import at, code, module_name, package_files, report, suite_files
-from dcnr.session.notices import NOTICES
+from dcnr.protocol.session.notices import NOTICES
 from tests.sources import SRC
 
 LINES_MOST = 950
 SCRIPT_COLUMNS = 120
 BROAD = {
-    "dcnr.runtime.worker": 2,
-    "dcnr.runtime.driver": 1,
-    "dcnr.llm.async_engine": 1,
-    "dcnr.roles.https.certificate": 1,
-    "dcnr.data.documents.extraction": 1,
-    "dcnr.data.text.tokenizer": 1,
-    "dcnr.data.text.workers": 1,
+    "dcnr.runtime.driver.worker": 2,
+    "dcnr.runtime.driver.driver": 1,
+    "dcnr.compute.llm.async_engine": 1,
+    "dcnr.gateway.https.certificate": 1,
+    "dcnr.documents.readers.extraction": 1,
+    "dcnr.compute.datasets.text.tokenizer": 1,
+    "dcnr.compute.datasets.text.workers": 1,
     "dcnr.devtools.sim.world": 1,
     "dcnr.devtools.faults.soak": 1,
 }
@@ -25,29 +25,34 @@ COMMANDS = ("dcnr.cli", "dcnr.devtools.bench", "dcnr.devtools.faults")
 EXITS = ("sys.exit", "exit", "quit", "os._exit", "logging.basicConfig", "structlog.configure", "os.getenv")
 PROCESS_OWNERS = (
     *COMMANDS,
-    "dcnr.roles",
-    "dcnr.system.logs",
-    "dcnr.compute",
-    "dcnr.workers",
-    "dcnr.platform",
-    "dcnr.gpu_serving.decoder_process",
+    "dcnr.orchestrator.process",
+    "dcnr.pnode.process",
+    "dcnr.runtime.process",
+    "dcnr.gateway.process",
+    "dcnr.gateway.answers.search.encoder_process",
+    "dcnr.runtime.home.logs",
+    "dcnr.compute.training",
+    "dcnr.pnode.workers",
+    "dcnr.base.platform",
+    "dcnr.compute.llama_cpp.decoder_process",
 )
 READS_ENVIRONMENT = {
-    "dcnr.runtime.supervisor": "it hands its own environment on to its children",
-    "dcnr.data.remote.opening": "the variables of S3 are those of all its clients",
-    "dcnr.data.documents.extraction": "the process that reads files limits the threads of NumPy before it is loaded",
-    "dcnr.llm.cache": "variables say where a user's caches are",
-    "dcnr.huggingface.sources": "OLLAMA_MODELS says where Ollama has its models",
-    "dcnr.gpu_serving.llama_model": "variables say where llama.cpp is installed",
-    "dcnr.gpu_serving.process": "a benchmark names its simulated decoder to the PNodes that it starts",
-    "dcnr.gpu_serving.admission": "a software device may be excused from the race in the PNodes that a test starts",
+    "dcnr.runtime.local.supervisor": "it hands its own environment on to its children",
+    "dcnr.compute.datasets.remote.opening": "the variables of S3 are those of all its clients",
+    "dcnr.documents.readers.extraction": "the process that reads files limits the threads of NumPy before it is loaded",
+    "dcnr.gateway.https.authority": "a variable names the certificates that are trusted",
+    "dcnr.compute.llm.cache": "variables say where a user's caches are",
+    "dcnr.compute.formats.sources": "OLLAMA_MODELS says where Ollama has its models",
+    "dcnr.compute.llama_cpp.llama_model": "variables say where llama.cpp is installed",
+    "dcnr.compute.llama_cpp.process": "a benchmark names its simulated decoder to the PNodes that it starts",
+    "dcnr.compute.llama_cpp.admission": "a software device may be excused from the race in the PNodes that a test starts",
 }
 LATER = re.compile("TO" + "DO|FIX" + "ME|X" + "XX")
 STARTED_BY_NAME = {
     "dcnr": "the package",
     "dcnr.cli.main": "the console script",
 }
-NAMED_IN_TABLES = ("dcnr.inference.layers", "dcnr.kernels.formats")
+NAMED_IN_TABLES = ("dcnr.compute.inference.layers", "dcnr.compute.kernels.formats")
 """Packages whose modules are imported by their last name, which a node type or a weight format gives."""
 EVERYTHING = (*package_files(), *suite_files())
 
@@ -103,9 +108,9 @@ def test_exception_is_caught_only_at_process_boundaries() -> None:
 def test_every_event_of_an_orchestrator_is_in_the_table() -> None:
     """The simulator checks their fields."""
     report(
-        f"{at(path, line)}: found the event {kind!r}, expected a row in session/notices.py"
+        f"{at(path, line)}: found the event {kind!r}, expected a row in protocol/session/notices.py"
         for path in package_files()
-        if belongs_to(path, ("dcnr.orchestrator", "dcnr.membership"))
+        if belongs_to(path, ("dcnr.orchestrator", "dcnr.community.membership"))
         for line, name, kind in code(path).calls
         if name.endswith("emit") and isinstance(kind, str) and kind not in NOTICES
     )

@@ -10,7 +10,7 @@ WORKFLOW = ROOT / ".github" / "workflows" / "portable.yml"
 DIGEST = re.compile(r'"(?!0123456789ab)(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{12}(?:[0-9a-f]{4}|-[0-9a-f]{12})?"[,)}\n]')
 """A string of 12 or 16 hexadecimal digits that is not plainly made up."""
 READS_DIGESTS = re.compile(r"digests\.json|\.known_answer\b|\.training_answer\b|probe\.digest\b")
-NO_DIGESTS = {"tests/data/remote/test_files.py", "tests/membership/test_view.py"}
+NO_DIGESTS = {"tests/compute/datasets/remote/test_files.py", "tests/community/membership/test_view.py"}
 """These have such strings for other reasons."""
 
 

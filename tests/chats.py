@@ -2,11 +2,11 @@
 
 import numpy as np
 
-from dcnr.data.chat.prepare import prepare_chats
-from dcnr.data.chat.records import Conversation
-from dcnr.session.release import Release
-from dcnr.training.chat import Example
-from dcnr.training.dataset import Manifest, shard_key
+from dcnr.compute.datasets.chat.prepare import prepare_chats
+from dcnr.compute.datasets.chat.records import Conversation
+from dcnr.model.recipe.chat import Example
+from dcnr.model.recipe.dataset import Manifest, shard_key
+from dcnr.protocol.session.release import Release
 
 
 def talk(*texts):

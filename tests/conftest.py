@@ -15,8 +15,8 @@ import typer.main
 import typer.testing
 from hypothesis import HealthCheck, settings
 
-from dcnr.kernels.target import cache_in
-from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE
+from dcnr.compute.kernels.target import cache_in
+from dcnr.runtime.local.forks import FORK_SERVERS, OFFER_PORTABLE
 from tests import durations, fork_server, passes, portable
 from tests.coroutines import pytest_pyfunc_call
 from tests.passes import pytest_addoption
@@ -157,7 +157,7 @@ def _same_environment():
 @pytest.fixture(scope="session")
 def default_encoder(tmp_path_factory, worker_id):
     """The file of the real default encoder. It is three times slower than the small one, which most tests should use."""
-    from dcnr.answers.search.encoder import DEFAULT_ENCODER
+    from dcnr.gateway.answers.search.encoder import DEFAULT_ENCODER
 
     return _packed_encoder(DEFAULT_ENCODER, tmp_path_factory, worker_id)
 
@@ -165,15 +165,15 @@ def default_encoder(tmp_path_factory, worker_id):
 @pytest.fixture(scope="session")
 def small_encoder(tmp_path_factory, worker_id):
     """The file of the real encoder with 97 million parameters."""
-    from dcnr.answers.search.encoder import SMALL_ENCODER
+    from dcnr.gateway.answers.search.encoder import SMALL_ENCODER
 
     return _packed_encoder(SMALL_ENCODER, tmp_path_factory, worker_id)
 
 
 def _packed_encoder(name, tmp_path_factory, worker_id):
     """Returns the file of a real encoder, which all workers share, because packing it takes seconds."""
-    from dcnr.huggingface.encoder import pack_encoder
-    from tests.answers.tiny_encoder import downloaded_folder
+    from dcnr.compute.formats.encoder import pack_encoder
+    from tests.gateway.answers.tiny_encoder import downloaded_folder
 
     own = tmp_path_factory.getbasetemp()
     file = (own if worker_id == "master" else own.parent) / name.rpartition("/")[2]

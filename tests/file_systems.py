@@ -9,7 +9,7 @@ import stat
 
 import pytest
 
-from dcnr.platform import durable
+from dcnr.base.platform import durable
 
 _flock, _fsync = fcntl.flock, os.fsync
 

@@ -14,9 +14,9 @@ import threading
 from asyncio.base_subprocess import BaseSubprocessTransport
 from asyncio.subprocess import PIPE, Process, SubprocessStreamProtocol
 
-from dcnr.platform import children
-from dcnr.runtime import forks
-from dcnr.runtime.forks import FORK_SERVERS, ORCHESTRATOR, PNODE, SERVER
+from dcnr.base.platform import children
+from dcnr.runtime.local import forks
+from dcnr.runtime.local.forks import FORK_SERVERS, ORCHESTRATOR, PNODE, SERVER
 from tests.sources import KERNEL_CACHE
 
 PLAIN = "PLAIN_PROCESSES"
@@ -41,27 +41,31 @@ READ_BUFFER_BYTES = 1 << 16
 SERVICES = (
     "dcnr.client.blocking",
     "dcnr.client.dashboard.watch",
-    "dcnr.data.documents.reader",
+    "dcnr.documents.readers.reader",
     "dcnr.gateway.application",
     "dcnr.gateway.connections",
-    "dcnr.roles.client",
-    "dcnr.roles.gateway",
-    "dcnr.roles.metrics.endpoint",
-    "dcnr.roles.standby",
-    "dcnr.roles.text_models",
-    "dcnr.roles.web",
+    "dcnr.client.wiring",
+    "dcnr.gateway.process",
+    "dcnr.gateway.metrics_endpoint",
+    "dcnr.orchestrator.process.standby_main",
+    "dcnr.gateway.text_models",
+    "dcnr.gateway.web_server",
     "encodings.idna",
 )
 COMMANDS = (
     "async_upnp_client.exceptions",
     "dcnr.client.fitting",
-    "dcnr.huggingface",
+    "dcnr.compute.formats",
     "dcnr.oracle",
     "pytest",
     "rich.console",
 )
 """What the commands in network namespaces load, which the server of PNodes forks too."""
-WORKERS = ("dcnr.inference.streamed_model", "dcnr.workers.serving.audit_loop", "dcnr.workers.serving.loop")
+WORKERS = (
+    "dcnr.compute.inference.streamed_model",
+    "dcnr.pnode.workers.serving.audit_loop",
+    "dcnr.pnode.workers.serving.loop",
+)
 
 start_program, start_program_async = children.start, children.start_async
 
@@ -89,14 +93,16 @@ def fork(module, arguments, environment):
 
 def start_worker(module, arguments, environment=None, **options):
     """Replaces ``children.start`` in forked processes."""
-    if module == "dcnr.roles.kernel_process" or (module == "dcnr.roles.contributing" and arguments[1] == "int8"):
+    if module == "dcnr.pnode.process.kernel_process" or (
+        module == "dcnr.pnode.process.contributing" and arguments[1] == "int8"
+    ):
         return fork(module, arguments, environment)
     return start_program(module, arguments, environment, **options)
 
 
 async def start_worker_async(module, arguments, environment=None, **options):
     """Replaces ``children.start_async`` in forked processes."""
-    if module != "dcnr.roles.serving":
+    if module != "dcnr.pnode.process.serving":
         return await start_program_async(module, arguments, environment, **options)
     loop = asyncio.get_running_loop()
     protocol, connected = SubprocessStreamProtocol(READ_BUFFER_BYTES, loop), loop.create_future()
@@ -124,9 +130,9 @@ class ForkedTransport(BaseSubprocessTransport):
 
 
 def load_kernels():
-    from dcnr.inference.serving_class import find_backend
-    from dcnr.kernels.target import cache_in
-    from dcnr.qlora.engines import int8_engines
+    from dcnr.compute.inference.serving_class import find_backend
+    from dcnr.compute.kernels.target import cache_in
+    from dcnr.compute.qlora.engines import int8_engines
 
     cache_in(KERNEL_CACHE)
     find_backend("int8", 1)
@@ -134,7 +140,7 @@ def load_kernels():
 
 
 def allow_slow_pnodes():
-    from dcnr.workers.data_parallel.executor import _OpenModel
+    from dcnr.pnode.workers.data_parallel.executor import _OpenModel
 
     compute = _OpenModel._on_cpu
 

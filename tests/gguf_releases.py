@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from dcnr.compute.state_object import StateObject
+from dcnr.compute.training.state_object import StateObject
 from dcnr.ids import SessionId, sha256_of
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json

@@ -15,7 +15,7 @@ from urllib.parse import unquote
 import pytest
 from huggingface_hub import constants
 
-from dcnr.huggingface import hub_requests
+from dcnr.compute.formats import hub_requests
 
 COMMIT = "607a30d783dfa663caf39e06633721c8d4cfcd7e"
 HANG_UP = -1

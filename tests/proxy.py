@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Self
 
-from dcnr.runtime.switch import _SlowDirection
+from dcnr.runtime.local.switch import _SlowDirection
 from tests.tcp_server import start_tcp_server
 
 PIECE_BYTES = 1 << 16

@@ -10,8 +10,8 @@ import gguf
 import numpy as np
 from tokenizers.pre_tokenizers import ByteLevel
 
+from dcnr.cli.planning.recommended import RECOMMENDED
 from dcnr.model.tensor_types import TENSOR_TYPES
-from dcnr.planning.recommended import RECOMMENDED
 from tests.gguf_types import random_blocks
 
 LLAMA_8B = RECOMMENDED["bartowski/Meta-Llama-3.1-8B-Instruct-GGUF:Q4_K_M"]

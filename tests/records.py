@@ -1,8 +1,8 @@
 """The record of a small session. Tests replace what matters to them."""
 
 from dcnr.ids import DatasetId, NetworkId
-from dcnr.session.record import Record
-from dcnr.training.recipe import Recipe
+from dcnr.model.recipe.recipe import Recipe
+from dcnr.protocol.session.record import Record
 
 RECORD = Record(
     network=NetworkId("n"),

@@ -13,7 +13,7 @@ from zipfile import ZipFile
 
 import pytest
 
-from dcnr.installation import TORCH
+from dcnr.base.installation import TORCH
 from tests.sources import ROOT
 
 PYTHONS = "python3", "python3.15"

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from dcnr.platform import children
-from dcnr.platform.forks import can_fork
-from dcnr.runtime.forks import FORK_SERVERS, PNODE
+from dcnr.base.platform import children
+from dcnr.base.platform.forks import can_fork
+from dcnr.runtime.local.forks import FORK_SERVERS, PNODE
 
 
 def main():

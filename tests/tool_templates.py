@@ -2,9 +2,9 @@
 
 from functools import cache
 
-from dcnr.completions.sandboxes.rendering import render
-from dcnr.inference.chat.call_probe import PROBES, recognized
-from dcnr.inference.chat.conversation import template_inputs
+from dcnr.compute.completions.sandboxes.rendering import render
+from dcnr.compute.inference.chat.call_probe import PROBES, recognized
+from dcnr.compute.inference.chat.conversation import template_inputs
 
 _TURN = "{{ '<|im_start|>' + m.role + '\\n' + m.content }}"
 HERMES = (

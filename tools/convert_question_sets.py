@@ -2,7 +2,7 @@
 
     python tools/convert_question_sets.py doc2dial_rc_val.csv.zip sets/doc2dial
     python tools/convert_question_sets.py open_retrieval_conversational_machine_reading/data sets/or-sharc
-    python tools/convert_question_sets.py tests/answers/communities/association sets/association --clone protokolle
+    python tools/convert_question_sets.py tests/gateway/answers/communities/association sets/association --clone protokolle
 
 A file is read as doc2dial, a folder as OR-ShARC. With --clone, it is a community's questions, and the clone has its documents.
 The same source always gives the same set.

@@ -6,7 +6,7 @@ raise the lower bound in ``pyproject.toml``)::
     python tools/generate_stubs.py [--baseline]
 
 ``--baseline`` also freezes what there is now: the test suite holds every later description against it.
-Only messages and descriptors are generated: services are bound from the descriptors (``dcnr.transport.grpc.server``).
+Only messages and descriptors are generated: services are bound from the descriptors (``dcnr.runtime.transport.grpc.server``).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pathlib import Path
 from grpc_tools import protoc
 
 ROOT = Path(__file__).resolve().parent.parent
-TARGET = ROOT / "src/dcnr/transport/grpc/generated"
+TARGET = ROOT / "src/dcnr/runtime/transport/grpc/generated"
 BASELINE = ROOT / "proto/baseline.binpb"
 INCLUDES = Path(protoc.__file__).parent / "_proto"
 

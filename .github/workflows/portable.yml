@@ -51,8 +51,8 @@ jobs:
       - run: python -m pip install "torch==2.16.0" --index-url https://download.pytorch.org/whl/cpu
       - run: python -m pip install --prefer-binary --editable ".[pnode,lan,portable-test]"
       - run: >-
-          python -m pytest -n 3 --dist loadfile -rfEs tests/compute/test_portable.py tests/extensions/test_seams.py
-          tests/qlora/test_equal_bits.py tests/released/test_store.py
+          python -m pytest -n 3 --dist loadfile -rfEs tests/compute/training/test_portable.py tests/extensions/test_seams.py
+          tests/compute/qlora/test_equal_bits.py tests/released/test_store.py
 
   installer:
     name: install.ps1 in Windows PowerShell 5.1

@@ -10,43 +10,43 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from dcnr import errors as errors
-    from dcnr import oracle as oracle
+    from dcnr.client import wiring as _wiring
+    from dcnr.client.pretrained import pretrained as pretrained
+    from dcnr.client.pretrained import save_pretrained as save_pretrained
+    from dcnr.client.wiring import connect as connect
+    from dcnr.client.wiring import load as load
+    from dcnr.client.wiring import local as local
+    from dcnr.compute import oracle as oracle
+    from dcnr.compute.llm.llm import LLM as LLM
+    from dcnr.compute.llm.outputs import CompletionOutput as CompletionOutput
+    from dcnr.compute.llm.outputs import RequestOutput as RequestOutput
+    from dcnr.compute.llm.params import LoRARequest as LoRARequest
+    from dcnr.compute.llm.params import SamplingParams as SamplingParams
+    from dcnr.compute.llm.params import StructuredOutputsParams as StructuredOutputsParams
     from dcnr.errors import DCNRError as DCNRError
-    from dcnr.llm.llm import LLM as LLM
-    from dcnr.llm.outputs import CompletionOutput as CompletionOutput
-    from dcnr.llm.outputs import RequestOutput as RequestOutput
-    from dcnr.llm.params import LoRARequest as LoRARequest
-    from dcnr.llm.params import SamplingParams as SamplingParams
-    from dcnr.llm.params import StructuredOutputsParams as StructuredOutputsParams
     from dcnr.model import templates as templates
     from dcnr.model.builder import Graph as Graph
     from dcnr.model.lora import LoRA as LoRA
-    from dcnr.roles import client as _wiring
-    from dcnr.roles.client import connect as connect
-    from dcnr.roles.client import load as load
-    from dcnr.roles.client import local as local
-    from dcnr.roles.pretrained import pretrained as pretrained
-    from dcnr.roles.pretrained import save_pretrained as save_pretrained
-    from dcnr.session.events import CheckpointCommitted as CheckpointCommitted
-    from dcnr.session.events import Evaluated as Evaluated
-    from dcnr.session.events import ExactnessLost as ExactnessLost
-    from dcnr.session.events import Failed as Failed
-    from dcnr.session.events import Finished as Finished
-    from dcnr.session.events import Placed as Placed
-    from dcnr.session.events import PNodeLost as PNodeLost
-    from dcnr.session.events import Replaying as Replaying
-    from dcnr.session.events import StepDone as StepDone
-    from dcnr.session.events import Stopped as Stopped
-    from dcnr.session.events import Suspended as Suspended
-    from dcnr.session.events import VNodeMoved as VNodeMoved
-    from dcnr.training.recipe import SGD as SGD
-    from dcnr.training.recipe import WSD as WSD
-    from dcnr.training.recipe import Adam as Adam
-    from dcnr.training.recipe import AdamW as AdamW
-    from dcnr.training.recipe import Constant as Constant
-    from dcnr.training.recipe import Cosine as Cosine
-    from dcnr.training.recipe import Linear as Linear
-    from dcnr.training.recipe import Muon as Muon
+    from dcnr.model.recipe.recipe import SGD as SGD
+    from dcnr.model.recipe.recipe import WSD as WSD
+    from dcnr.model.recipe.recipe import Adam as Adam
+    from dcnr.model.recipe.recipe import AdamW as AdamW
+    from dcnr.model.recipe.recipe import Constant as Constant
+    from dcnr.model.recipe.recipe import Cosine as Cosine
+    from dcnr.model.recipe.recipe import Linear as Linear
+    from dcnr.model.recipe.recipe import Muon as Muon
+    from dcnr.protocol.session.events import CheckpointCommitted as CheckpointCommitted
+    from dcnr.protocol.session.events import Evaluated as Evaluated
+    from dcnr.protocol.session.events import ExactnessLost as ExactnessLost
+    from dcnr.protocol.session.events import Failed as Failed
+    from dcnr.protocol.session.events import Finished as Finished
+    from dcnr.protocol.session.events import Placed as Placed
+    from dcnr.protocol.session.events import PNodeLost as PNodeLost
+    from dcnr.protocol.session.events import Replaying as Replaying
+    from dcnr.protocol.session.events import StepDone as StepDone
+    from dcnr.protocol.session.events import Stopped as Stopped
+    from dcnr.protocol.session.events import Suspended as Suspended
+    from dcnr.protocol.session.events import VNodeMoved as VNodeMoved
 
     AsyncClient = _wiring.connect_async
 
@@ -54,26 +54,26 @@ _RECIPE = "AdamW Adam SGD Muon Cosine Linear WSD Constant"
 _EVENTS = "StepDone Placed PNodeLost VNodeMoved Replaying CheckpointCommitted Evaluated ExactnessLost Suspended Stopped Failed Finished"
 
 _HOMES: dict[str, tuple[str, str | None]] = {
-    "local": ("dcnr.roles.client", "local"),
-    "connect": ("dcnr.roles.client", "connect"),
-    "AsyncClient": ("dcnr.roles.client", "connect_async"),
-    "load": ("dcnr.roles.client", "load"),
-    "pretrained": ("dcnr.roles.pretrained", "pretrained"),
-    "save_pretrained": ("dcnr.roles.pretrained", "save_pretrained"),
-    "LLM": ("dcnr.llm.llm", "LLM"),
-    "SamplingParams": ("dcnr.llm.params", "SamplingParams"),
-    "StructuredOutputsParams": ("dcnr.llm.params", "StructuredOutputsParams"),
-    "LoRARequest": ("dcnr.llm.params", "LoRARequest"),
-    "RequestOutput": ("dcnr.llm.outputs", "RequestOutput"),
-    "CompletionOutput": ("dcnr.llm.outputs", "CompletionOutput"),
+    "local": ("dcnr.client.wiring", "local"),
+    "connect": ("dcnr.client.wiring", "connect"),
+    "AsyncClient": ("dcnr.client.wiring", "connect_async"),
+    "load": ("dcnr.client.wiring", "load"),
+    "pretrained": ("dcnr.client.pretrained", "pretrained"),
+    "save_pretrained": ("dcnr.client.pretrained", "save_pretrained"),
+    "LLM": ("dcnr.compute.llm.llm", "LLM"),
+    "SamplingParams": ("dcnr.compute.llm.params", "SamplingParams"),
+    "StructuredOutputsParams": ("dcnr.compute.llm.params", "StructuredOutputsParams"),
+    "LoRARequest": ("dcnr.compute.llm.params", "LoRARequest"),
+    "RequestOutput": ("dcnr.compute.llm.outputs", "RequestOutput"),
+    "CompletionOutput": ("dcnr.compute.llm.outputs", "CompletionOutput"),
     "Graph": ("dcnr.model.builder", "Graph"),
     "LoRA": ("dcnr.model.lora", "LoRA"),
     "templates": ("dcnr.model.templates", None),
     "oracle": ("dcnr.oracle", None),
     "errors": ("dcnr.errors", None),
     "DCNRError": ("dcnr.errors", "DCNRError"),
-    **{name: ("dcnr.training.recipe", name) for name in _RECIPE.split()},
-    **{name: ("dcnr.session.events", name) for name in _EVENTS.split()},
+    **{name: ("dcnr.model.recipe.recipe", name) for name in _RECIPE.split()},
+    **{name: ("dcnr.protocol.session.events", name) for name in _EVENTS.split()},
 }
 """Maps each public name to its module and its name there (``None``: the module itself)."""
 

@@ -11,7 +11,7 @@ import os
 import sys
 from pathlib import Path
 
-from dcnr.compute.environment import prepare
+from dcnr.compute.training.environment import prepare
 from dcnr.devtools.bench import train_baselines
 
 

@@ -10,9 +10,9 @@ import pytest
 
 from dcnr.client.dashboard.machines import split_replicas
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import auditor_id
+from dcnr.protocol.messages.inference import auditor_id
 from tests.cli.test_standby_messages import dcnr
-from tests.dashboard.crowd import Crowd
+from tests.gateway.dashboard.crowd import Crowd
 
 
 @pytest.fixture(autouse=True)

@@ -13,32 +13,32 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.answers.search.encoder import DEFAULT_ENCODER
+from dcnr.base.platform.durable import lock
+from dcnr.cli.charter_drafts import read_files
 from dcnr.cli.founding import command, restoring, services
 from dcnr.cli.founding.place import Place
 from dcnr.cli.founding.record import charter_file
-from dcnr.membership.community import COMMUNITY, remembered
-from dcnr.membership.invite import parse_invite
+from dcnr.community.membership.community import COMMUNITY, remembered
+from dcnr.community.membership.invite import parse_invite
+from dcnr.community.people.directory import Directory
+from dcnr.community.trust.store_keys import charter_key
+from dcnr.community.trust.takeover import replacement_of
+from dcnr.gateway.answers.search.encoder import DEFAULT_ENCODER
 from dcnr.model.graph import json_bytes
-from dcnr.people.directory import Directory
-from dcnr.platform.durable import lock
-from dcnr.roles.joining import open_community, stored_charters
-from dcnr.roles.state import client_key, copy_home, joined_home, state_folder
-from dcnr.runtime.forwarding_store import ForwardingStore
-from dcnr.session import release, standby
-from dcnr.session.leases import lease_key
-from dcnr.store.folder import FolderStore
-from dcnr.store.mirror import markers
-from dcnr.store.opening import open_store
-from dcnr.system.charter_drafts import read_files
-from dcnr.trust.store_keys import charter_key
-from dcnr.trust.takeover import replacement_of
+from dcnr.protocol.session import release, standby
+from dcnr.protocol.session.leases import lease_key
+from dcnr.runtime.driver.forwarding_store import ForwardingStore
+from dcnr.runtime.process.joining import open_community, stored_charters
+from dcnr.runtime.process.state import client_key, copy_home, joined_home, state_folder
+from dcnr.runtime.store.folder import FolderStore
+from dcnr.runtime.store.opening import open_store
+from dcnr.runtime.store.replication import markers
 from tests import hub_server, small_qwen3
-from tests.answers import tiny_encoder
 from tests.cli.test_usage import dcnr
+from tests.compute.formats.gguf_files import exported
 from tests.e2e.processes import Processes
-from tests.huggingface.gguf_files import exported
-from tests.store.mirror.stores import Session, add_release, copied, sha256
+from tests.gateway.answers import tiny_encoder
+from tests.runtime.store.mirror.stores import Session, add_release, copied, sha256
 from tests.waiting import until
 
 RESTORE = "init", "--restore", "club.tar", "--yes"
@@ -140,7 +140,7 @@ def test_a_backup_of_the_copy_brings_its_takeover_and_no_governors_key(on):
 def stopped_by(number, file):
     """Runs a backup that gets a signal when it has written everything, and returns the hidden files afterwards."""
     program = (
-        "import signal; from dcnr.cli.main import main; from dcnr.store.backup.archive import Archive\n"
+        "import signal; from dcnr.cli.main import main; from dcnr.runtime.store.backup.archive import Archive\n"
         f"signal.signal(signal.SIGHUP, signal.SIG_DFL); Archive.verify = lambda self: signal.raise_signal(signal.{number}); main()"
     )
     assert subprocess.run([sys.executable, "-c", program, "backup", file], capture_output=True).returncode

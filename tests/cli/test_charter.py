@@ -17,8 +17,8 @@ from typer.testing import CliRunner, Result
 
 from dcnr.cli import charter as commands
 from dcnr.cli.main import app
-from dcnr.system.charter_files import from_file, open_envelope
-from dcnr.trust.charter import Charters, id_of
+from dcnr.community.trust.charter import Charters, id_of
+from dcnr.runtime.home.charter_files import from_file, open_envelope
 
 FILE = "charter.json"
 

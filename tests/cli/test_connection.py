@@ -15,7 +15,7 @@ import pytest
 
 from dcnr.cli.connection import find_network, leave_note, running_networks, up_note
 from dcnr.errors import Unreachable
-from dcnr.roles.state import state_folder
+from dcnr.runtime.process.state import state_folder
 from tests import file_systems
 
 

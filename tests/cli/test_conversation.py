@@ -8,12 +8,12 @@ from contextlib import aclosing
 
 import pytest
 
+from dcnr.base.platform.loop_thread import LoopThread
 from dcnr.cli.conversation import ChatSettings, Conversation
 from dcnr.cli.show.conversing import Terminal
+from dcnr.community.membership.names import Names
 from dcnr.errors import UsageError
-from dcnr.membership.names import Names
-from dcnr.platform.loop_thread import LoopThread
-from tests.dashboard.crowd import Crowd
+from tests.gateway.dashboard.crowd import Crowd
 from tests.gateway.serving import Model, Network
 
 

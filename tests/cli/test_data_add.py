@@ -14,7 +14,7 @@ from dcnr.cli.show.progress import progress_bar
 
 ENDLESS = """
 import signal, sys, tempfile, threading
-from dcnr.data.text import prepare
+from dcnr.compute.datasets.text import prepare
 from dcnr.cli.main import main
 
 def train(sample, vocab):
@@ -35,8 +35,8 @@ main()
 READING = """
 import atexit, signal, sys, threading
 from pathlib import Path
-import dcnr.platform.background
-from dcnr.data.text import prepare
+import dcnr.base.platform.background
+from dcnr.compute.datasets.text import prepare
 from dcnr.cli.main import main
 
 stopped, ends = threading.Event(), threading.Event()

@@ -9,8 +9,8 @@ import pytest
 from huggingface_hub import constants
 
 from dcnr.cli import default_model
-from dcnr.planning import candidates
-from dcnr.planning.proposal import pnode_of
+from dcnr.cli.planning import candidates
+from dcnr.cli.planning.proposal import pnode_of
 
 LARGE, SMALL = "HuggingFaceTB/SmolLM2-1.7B-Instruct", "HuggingFaceTB/SmolLM2-360M-Instruct"
 QWEN = "Qwen/Qwen3-0.6B"

@@ -17,11 +17,12 @@ from dcnr.cli.show.display import follow
 from dcnr.cli.show.progress import progress_bar
 from dcnr.client.description import EventFormatter, Meter
 from dcnr.client.validation import Validation
+from dcnr.community.trust.recomputation import RecomputationVerdict
 from dcnr.devtools.faults.demo_run import DemoResults
 from dcnr.devtools.faults.screen import PNodeRow, Screen, summarise
 from dcnr.ids import SessionId
 from dcnr.protocol.messages import NodeInfo
-from dcnr.session.events import (
+from dcnr.protocol.session.events import (
     Evaluated,
     Finished,
     Placed,
@@ -33,7 +34,6 @@ from dcnr.session.events import (
     VNodeMoved,
     parse,
 )
-from dcnr.trust.recomputation import RecomputationVerdict
 from tests.cli.test_nodes import node
 
 pytestmark = pytest.mark.portable

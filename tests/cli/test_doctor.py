@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from dcnr.base.sizes import parse_size
 from dcnr.cli.connection import up_note
 from dcnr.cli.doctor.doctor import (
     MAX_CLOCK_SKEW_S,
@@ -27,10 +28,9 @@ from dcnr.cli.doctor.doctor import (
 from dcnr.errors import UsageError
 from dcnr.ids import Incarnation, PeerId
 from dcnr.protocol.messages import CannotReach, Capabilities, Descriptor, NodeInfo
-from dcnr.store.opening import open_store
-from dcnr.system.addresses import parse_listen
-from dcnr.system.home import HomeFolder
-from dcnr.system.sizes import parse_size
+from dcnr.runtime.home.addresses import parse_listen
+from dcnr.runtime.home.home import HomeFolder
+from dcnr.runtime.store.opening import open_store
 
 
 @pytest.fixture(autouse=True)

@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from dcnr.base.platform import processes
 from dcnr.cli import domain
 from dcnr.cli.service.unit import unit_text
 from dcnr.errors import Unavailable, UsageError
+from dcnr.gateway.https.schedule import Validity, order_wait_s
 from dcnr.gateway.links import invite_addresses
 from dcnr.orchestrator.community.domains import Domains
-from dcnr.platform import processes
 from dcnr.protocol.messages import DomainState
-from dcnr.roles.https.schedule import Validity, order_wait_s
 from tests.cli.test_service import defined, tools  # noqa: F401
 from tests.cli.test_usage import dcnr
 from tests.llama_cpp import program

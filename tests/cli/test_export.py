@@ -16,8 +16,8 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli import export
 from dcnr.cli.main import app
-from dcnr.huggingface.exporting import write_card
-from dcnr.huggingface.model_card import Provenance, model_card
+from dcnr.compute.formats.exporting import write_card
+from dcnr.compute.formats.model_card import Provenance, model_card
 
 
 class Weights:
@@ -128,7 +128,7 @@ def test_only_an_exported_readme_is_replaced(
         return "float32"
 
     monkeypatch.setattr(export, "open_client", lambda network: MagicMock(**{"__exit__.return_value": False}))
-    monkeypatch.setattr("dcnr.roles.pretrained.save_pretrained", save)
+    monkeypatch.setattr("dcnr.client.pretrained.save_pretrained", save)
     (tmp_path / "README.md").write_text(readme)
     result = CliRunner().invoke(app, ["model", "export-hf", "small", str(tmp_path), "--force"])
     assert result.exit_code == 0, result.output

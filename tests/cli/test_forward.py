@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 
 from dcnr.cli.forward import write_csv, write_npz
 from dcnr.cli.main import app
-from dcnr.data.tables.numpy_files import read_arrays
+from dcnr.compute.datasets.tables.numpy_files import read_arrays
 
 
 def test_any_name_is_written_and_read_back(tmp_path: Path) -> None:

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from dcnr.cli import governor_key, identity
+from dcnr.community.membership.identity import peer_of
 from dcnr.errors import UsageError
-from dcnr.membership.identity import peer_of
-from dcnr.roles.state import joined_home, key_offer, state_folder
-from dcnr.runtime.keys import open_key
+from dcnr.runtime.driver.keys import open_key
+from dcnr.runtime.process.state import joined_home, key_offer, state_folder
 from tests.cli.test_nodes import node
 
 

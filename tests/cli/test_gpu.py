@@ -12,18 +12,18 @@ from dcnr.cli.doctor.doctor import check_gpu_serving
 from dcnr.cli.founding import gpu_choice, questions
 from dcnr.cli.founding.questions import Interview
 from dcnr.cli.main import app
-from dcnr.gpu_serving.installation import FOLDER_VARIABLE
-from dcnr.planning.candidates import read_pnodes
-from dcnr.planning.explanations import _devices
-from dcnr.planning.recommended import RECOMMENDED, in_q4_k_m
-from dcnr.planning.suggestions import serving_forecast
+from dcnr.cli.planning.candidates import read_pnodes
+from dcnr.cli.planning.explanations import _devices
+from dcnr.cli.planning.recommended import RECOMMENDED, in_q4_k_m
+from dcnr.cli.planning.suggestions import serving_forecast
+from dcnr.compute.llama_cpp.installation import FOLDER_VARIABLE
 from dcnr.protocol import messages as m
 
 
 @pytest.fixture
 def without_library(tmp_path, monkeypatch):
     monkeypatch.delenv(FOLDER_VARIABLE, raising=False)
-    monkeypatch.setattr("dcnr.gpu_serving.installation._prefixes", lambda environment: [])
+    monkeypatch.setattr("dcnr.compute.llama_cpp.installation._prefixes", lambda environment: [])
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
 
 

@@ -9,19 +9,19 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from dcnr import templates
+from dcnr.cli.planning import community_training
+from dcnr.cli.planning.candidates import HOME_UPLINK_BYTES_PER_S, usable
+from dcnr.cli.planning.remarks import links_remark
 from dcnr.devtools.sim.chats import chat_dataset
 from dcnr.errors import UsageError
 from dcnr.model.compatibility import offered
 from dcnr.model.lora import LoRA, check_continued, implied_lora
+from dcnr.model.recipe.defaults import DataSize
+from dcnr.model.recipe.fit import fitted
+from dcnr.model.recipe.hyperparameters import Hyperparameters
+from dcnr.model.recipe.recipe import FEATURES, HOME_LINKS, Recipe
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S
-from dcnr.planning import community_training
-from dcnr.planning.candidates import HOME_UPLINK_BYTES_PER_S, usable
-from dcnr.planning.remarks import links_remark
-from dcnr.session.record import InitialCheckpoint
-from dcnr.training.defaults import DataSize
-from dcnr.training.fit import fitted
-from dcnr.training.hyperparameters import Hyperparameters
-from dcnr.training.recipe import FEATURES, HOME_LINKS, Recipe
+from dcnr.protocol.session.record import InitialCheckpoint
 from tests.cli.test_nodes import node
 from tests.cli.test_plan import told
 from tests.cli.test_plan_session import command, hub

@@ -9,11 +9,11 @@ from unittest.mock import MagicMock
 import pytest
 
 from dcnr.cli.hub import with_hub
+from dcnr.cli.planning.memory import fitting
+from dcnr.compute.formats import hub
 from dcnr.errors import Unavailable, UnknownName
-from dcnr.huggingface import hub
+from dcnr.model.recipe.recipe import FEATURES
 from dcnr.model.templates import gpt
-from dcnr.planning.memory import fitting
-from dcnr.training.recipe import FEATURES
 from tests.cli.test_nodes import node
 
 

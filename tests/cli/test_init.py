@@ -8,9 +8,9 @@ import pytest
 
 from dcnr.cli.founding import command, questions
 from dcnr.cli.founding.record import Record, charter_file, folder
-from dcnr.planning.proposal import offered_bytes, pnode_of, propose, why_not_larger
-from dcnr.roles.state import state_folder
-from dcnr.trust.store_keys import charter_key
+from dcnr.cli.planning.proposal import offered_bytes, pnode_of, propose, why_not_larger
+from dcnr.community.trust.store_keys import charter_key
+from dcnr.runtime.process.state import state_folder
 from tests import small_qwen3
 from tests.cli.test_usage import dcnr
 

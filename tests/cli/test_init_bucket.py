@@ -8,18 +8,18 @@ import pytest
 
 from dcnr.cli.founding import bucket, command
 from dcnr.cli.founding.record import charter_file
+from dcnr.community.trust.store_keys import charter_key
 from dcnr.errors import NotFound, Refused
 from dcnr.protocol import messages as m
-from dcnr.roles.state import state_folder
-from dcnr.runtime.keys import open_key
-from dcnr.store.folder import FolderStore
-from dcnr.store.mirror.layout import HANDOVER
-from dcnr.store.opening import open_store
-from dcnr.store.standby.source import Source
-from dcnr.system.charter_files import seal
-from dcnr.trust.store_keys import charter_key
+from dcnr.runtime.driver.keys import open_key
+from dcnr.runtime.home.charter_files import seal
+from dcnr.runtime.process.state import state_folder
+from dcnr.runtime.store.folder import FolderStore
+from dcnr.runtime.store.opening import open_store
+from dcnr.runtime.store.replication.layout import HANDOVER
+from dcnr.runtime.store.standby.source import Source
 from tests.cli.test_usage import dcnr
-from tests.transport.community import CHARTER, GOVERNOR
+from tests.runtime.transport.community import CHARTER, GOVERNOR
 
 FOUND = "--yes --name Club --second-server two"
 SERVE = "--as-server two --people lan"

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from dcnr.community.membership.invite import Invite, invite_id
 from dcnr.errors import UnknownName
 from dcnr.ids import PeerId
-from dcnr.membership.invite import Invite, invite_id
 from dcnr.protocol import messages as m
 from tests.cli.test_nodes import node
 from tests.cli.test_usage import dcnr

@@ -16,12 +16,12 @@ from dcnr.cli.connection import find_network
 from dcnr.cli.join import _check_loopback
 from dcnr.cli.main import app
 from dcnr.cli.service import lifecycle
+from dcnr.community.membership.community import COMMUNITY
+from dcnr.community.membership.invite import Invite
 from dcnr.errors import Unreachable
-from dcnr.membership.community import COMMUNITY
-from dcnr.membership.invite import Invite
-from dcnr.roles.state import joined_home
-from dcnr.system.settings import PAUSED
-from tests.transport.community import ORCHESTRATOR, Member
+from dcnr.pnode.process.settings import PAUSED
+from dcnr.runtime.process.state import joined_home
+from tests.runtime.transport.community import ORCHESTRATOR, Member
 
 ID = "c" * 64
 
@@ -53,7 +53,7 @@ STUBBORN = """
 import signal, sys, time
 from pathlib import Path
 from typing import Any
-from dcnr.system.home import HomeFolder
+from dcnr.runtime.home.home import HomeFolder
 signal.signal(signal.SIGTERM, lambda *_: None)
 folder = HomeFolder(Path(sys.argv[1]))
 print("ready", flush=True)
@@ -79,7 +79,7 @@ def test_a_machine_leaves_only_when_its_process_has_ended(home: Path, monkeypatc
 
 def test_limits_of_a_volunteer_hold_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     started: list[dict[str, Any]] = []
-    monkeypatch.setattr("dcnr.roles.pnode.run_pnode", lambda **options: started.append(options))
+    monkeypatch.setattr("dcnr.pnode.process.main.run_pnode", lambda **options: started.append(options))
 
     def join(*options: str) -> tuple[object, ...]:
         result = CliRunner().invoke(app, ["join", *options])
@@ -105,7 +105,7 @@ def test_an_invite_may_be_in_a_file_or_come_from_standard_input(
 ) -> None:
     """Then its key is not among the arguments of the process, which everybody on the machine can read."""
     joined: list[Invite] = []
-    monkeypatch.setattr("dcnr.roles.pnode.run_pnode", lambda **options: joined.append(options["invite"]))
+    monkeypatch.setattr("dcnr.pnode.process.main.run_pnode", lambda **options: joined.append(options["invite"]))
     invite = Invite(community=ID, addresses=("h:1",), join_key="secret")
     (tmp_path / "invite.txt").write_text(f"{invite}\n")
     for text, typed in ((str(invite), None), (str(tmp_path / "invite.txt"), None), ("-", f"{invite}\n")):

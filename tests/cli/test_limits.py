@@ -9,8 +9,8 @@ import pytest
 from typer.testing import CliRunner
 
 from dcnr.cli.main import app
-from dcnr.system.home_lock import lock_home
-from dcnr.system.totals import STATUS, Totals
+from dcnr.runtime.home.home_lock import lock_home
+from dcnr.runtime.home.totals import STATUS, Totals
 from tests.cli.test_join import home
 
 __all__ = ["home"]
@@ -29,7 +29,9 @@ def limits():
 @pytest.fixture
 def started(monkeypatch, home):
     options = []
-    monkeypatch.setattr("dcnr.roles.pnode.run_pnode", lambda **given: (options.append(given), (home / "boot").touch()))
+    monkeypatch.setattr(
+        "dcnr.pnode.process.main.run_pnode", lambda **given: (options.append(given), (home / "boot").touch())
+    )
     return options
 
 
@@ -100,8 +102,8 @@ def running(home):
     ],
 )
 def test_the_end_of_a_pause_names_what_keeps_the_pnode_resting(home, monkeypatch, options, totals, answer):
-    monkeypatch.setattr("dcnr.system.sensors.unix_s", lambda: time.mktime((2027, 3, 1, 12, 0, 0, 0, 0, -1)))
-    monkeypatch.setattr("dcnr.system.sensors.on_battery", lambda: True)
+    monkeypatch.setattr("dcnr.runtime.home.sensors.unix_s", lambda: time.mktime((2027, 3, 1, 12, 0, 0, 0, 0, -1)))
+    monkeypatch.setattr("dcnr.runtime.home.sensors.on_battery", lambda: True)
     run("limits", *options)
     Totals(**totals).save(home)
     run("pause")

@@ -17,10 +17,11 @@ from typer.testing import CliRunner
 from dcnr.cli.main import app
 from dcnr.cli.show.display import follow_or_detach
 from dcnr.cli.show.log_dir import EventRecorder
+from dcnr.cli.tensorboard import EventFile
 from dcnr.client.blocking import Run
 from dcnr.errors import InvalidData, ProtocolError, Unavailable, Unreachable
 from dcnr.ids import SessionId
-from dcnr.session.events import (
+from dcnr.protocol.session.events import (
     CheckpointCommitted,
     Evaluated,
     Finished,
@@ -31,8 +32,7 @@ from dcnr.session.events import (
     Stopped,
     VNodeMoved,
 )
-from dcnr.system.tensorboard import EventFile
-from tests.system.event_files import points
+from tests.runtime.home.event_files import points
 
 
 def step(number: int) -> StepDone:

@@ -14,10 +14,10 @@ from typer.testing import CliRunner
 
 from dcnr.cli.main import app
 from dcnr.cli.metrics import KEYS, metrics_of_children, open_metrics
+from dcnr.community.membership.community import COMMUNITY
 from dcnr.errors import Unavailable
-from dcnr.membership.community import COMMUNITY
-from dcnr.roles import web
-from tests.metrics.scraping import get
+from dcnr.gateway import web_server as web
+from tests.orchestrator.process.metrics.scraping import get
 
 
 async def answers(endpoint, *headers):
@@ -60,7 +60,7 @@ def test_the_processes_of_a_local_network_get_consecutive_ports_and_one_key(tmp_
 
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setattr("signal.signal", lambda *_: None)
-    monkeypatch.setattr("dcnr.runtime.supervisor.LocalNetwork", network)
+    monkeypatch.setattr("dcnr.runtime.local.supervisor.LocalNetwork", network)
     result = CliRunner().invoke(app, ["up", "--metrics", "9470"])
     assert "127.0.0.1:9470 127.0.0.1:9471 127.0.0.1:9472" in result.stderr
     assert "expected a first one from 1 to 65533" in CliRunner().invoke(app, ["up", "--metrics", "65534"]).stderr
@@ -72,7 +72,7 @@ def test_the_processes_of_a_local_network_get_consecutive_ports_and_one_key(tmp_
 def test_a_volunteer_keeps_the_option_until_it_is_emptied(tmp_path, monkeypatch):
     (tmp_path / COMMUNITY).write_text(json.dumps({"community": "c" * 64, "addresses": ["h:1"], "charters": []}))
     started = []
-    monkeypatch.setattr("dcnr.roles.pnode.run_pnode", lambda **options: started.append(options["metrics"]))
+    monkeypatch.setattr("dcnr.pnode.process.main.run_pnode", lambda **options: started.append(options["metrics"]))
     for options in ((), ("--metrics", "0"), ("--metrics", "nonsense"), (), ("--metrics", "")):
         CliRunner().invoke(app, ["join", "--home", str(tmp_path), *options])
     assert [endpoint is not None for endpoint in started] == [False, True, True, False]
@@ -96,6 +96,6 @@ def test_wrong_options_end_the_start(role, tmp_path):
 
 @pytest.mark.trial
 def test_without_the_option_nothing_of_it_is_loaded():
-    code = "import sys, dcnr.cli.main, dcnr.roles.orchestrator, dcnr.roles.orchestrator_process, dcnr.roles.pnode; print(*sys.modules)"
+    code = "import sys, dcnr.cli.main, dcnr.orchestrator.process.main, dcnr.orchestrator.process.primary, dcnr.pnode.process.main; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert {"prometheus_client", "uvicorn", "dcnr.roles.metrics"}.isdisjoint(loaded)
+    assert {"prometheus_client", "uvicorn", "dcnr.gateway.metrics_endpoint"}.isdisjoint(loaded)

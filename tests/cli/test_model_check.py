@@ -8,15 +8,15 @@ import pytest
 import torch
 from typer.testing import CliRunner
 
-import dcnr.huggingface
+import dcnr.compute.formats
 from dcnr.cli.main import app
-from dcnr.huggingface.importing import Folder
-from dcnr.kernels.formats.grouped import GroupedMatrix
-from dcnr.verification.model_check import lazy_weights
-from tests.huggingface import text_folders
-from tests.huggingface.conftest import transformers  # noqa: F401
-from tests.huggingface.test_transformers import CASES, CONTEXT, _offline, make  # noqa: F401
-from tests.huggingface.tiny_models import TINY, saved
+from dcnr.cli.verification.model_check import lazy_weights
+from dcnr.compute.formats.importing import Folder
+from dcnr.compute.kernels.formats.grouped import GroupedMatrix
+from tests.compute.formats import text_folders
+from tests.compute.formats.conftest import transformers  # noqa: F401
+from tests.compute.formats.test_transformers import CASES, CONTEXT, _offline, make  # noqa: F401
+from tests.compute.formats.tiny_models import TINY, saved
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -57,10 +57,10 @@ def test_the_newer_families_pass_in_their_published_layouts(name, transformers, 
 @pytest.mark.trial
 def test_another_tokenizer_or_template_fails(transformers, tmp_path, monkeypatch):  # noqa: F811
     folder = text_folders.write(transformers, text_folders.CASES["llama3"], tmp_path / "model", random=True)
-    read = dcnr.huggingface.read_pretrained(folder)
+    read = dcnr.compute.formats.read_pretrained(folder)
     without_bos = json.dumps(json.loads(read.tokenizer) | {"post_processor": None}).encode()
     wrong = replace(read, tokenizer=without_bos, chat_template=read.chat_template.replace("ipython", "python"))
-    monkeypatch.setattr(dcnr.huggingface, "read_pretrained", lambda *_, **__: wrong)
+    monkeypatch.setattr(dcnr.compute.formats, "read_pretrained", lambda *_, **__: wrong)
     code, report = checked(folder)
     assert code == 1
     assert "chat_template DIFFERENT for the samples [4]" in report
@@ -134,7 +134,7 @@ def test_a_gguf_file_is_refused(transformers, tmp_path):  # noqa: F811
 
 def test_without_transformers_it_says_what_to_install(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "transformers", None)
-    monkeypatch.delitem(sys.modules, "dcnr.verification.model_check.comparison", raising=False)
+    monkeypatch.delitem(sys.modules, "dcnr.cli.verification.model_check.comparison", raising=False)
     code, message = checked(tmp_path)
     assert code == 1
     assert message.endswith("pip install --upgrade transformers")

@@ -16,9 +16,9 @@ from dcnr.cli.explain import _explain_pnode
 from dcnr.cli.nodes import _credit, _drained, node_state, nodes
 from dcnr.cli.show.health import warnings
 from dcnr.client.blocking import Client
+from dcnr.community.membership.names import invented
 from dcnr.errors import Refused
 from dcnr.ids import Incarnation, PeerId, SessionId
-from dcnr.membership.names import invented
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Capabilities, ContributorState, Credit, CreditList, Descriptor, NodeInfo, Status
 from tests.cli.test_usage import dcnr
@@ -108,7 +108,7 @@ def test_the_state_says_why_a_pnode_gets_no_work() -> None:
 
 
 def test_explain_shows_the_same_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dcnr.planning.explanations.explain_pnode", lambda net, info: {})
+    monkeypatch.setattr("dcnr.cli.planning.explanations.explain_pnode", lambda net, info: {})
     for info in (node(distrust="differs"), node(quarantine="wrong"), node(excluded=True)):
         assert _explain_pnode(None, info)["state"] == f"{node_state(info)}, heard 0.0 s ago"
 

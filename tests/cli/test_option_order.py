@@ -37,7 +37,7 @@ def test_the_network_before_a_subcommand_overrides_the_variable(line, warning, m
     def connect(address, **_):
         raise Unreachable(f"connecting to {address}")
 
-    monkeypatch.setattr("dcnr.roles.client.connect", connect)
+    monkeypatch.setattr("dcnr.client.wiring.connect", connect)
     *warnings, error = dcnr(*line.split(), env={"DCNR_NETWORK": "other:1"}).stderr.splitlines()
     assert "connecting to there:1" in error
     assert warnings == ([f"warning: {warning}"] if warning else [])

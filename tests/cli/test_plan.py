@@ -14,25 +14,25 @@ import pytest
 from typer.testing import CliRunner
 
 from dcnr.cli.main import app
+from dcnr.cli.planning.candidates import read_pnodes
+from dcnr.cli.planning.explanations import _explain_step, _explain_vnode, _idle, _too_slow
+from dcnr.cli.planning.forecast import placement_problem
 from dcnr.cli.show.plan import _span
 from dcnr.client.description import is_data_parallel, plain_reasons
+from dcnr.community.membership.community import NO_COMMUNITY
 from dcnr.errors import Refused, UnknownName
 from dcnr.ids import DatasetId, Epoch, Incarnation, LogIndex, PeerId, VNodeId
-from dcnr.membership.community import NO_COMMUNITY
 from dcnr.model.analysis import analyse
 from dcnr.model.compatibility import catalogue_digest, offered
+from dcnr.model.recipe.recipe import FEATURES, Recipe
 from dcnr.model.rewrite import TRAINING
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.problem import candidate
 from dcnr.orchestrator.placement.search import solve
-from dcnr.planning.candidates import read_pnodes
-from dcnr.planning.explanations import _explain_step, _explain_vnode, _idle, _too_slow
-from dcnr.planning.forecast import placement_problem
 from dcnr.protocol.messages import Capabilities, Location
-from dcnr.session.events import StepDone
-from dcnr.session.log import Author, Base, Entry, Kind, SessionState, Spot, placed
-from dcnr.session.record import Record
-from dcnr.training.recipe import FEATURES, Recipe
+from dcnr.protocol.session.events import StepDone
+from dcnr.protocol.session.log import Author, Base, Entry, Kind, SessionState, Spot, placed
+from dcnr.protocol.session.record import Record
 from tests.cli.test_nodes import node
 from tests.cli.test_usage import dcnr
 from tests.client.fake import info, session_record
@@ -359,7 +359,7 @@ def test_a_session_is_explained_by_its_name(monkeypatch: pytest.MonkeyPatch) -> 
     network.__enter__.return_value.session.side_effect = {"mine": MagicMock(**{"info.return_value": info()})}.get
     monkeypatch.setattr("dcnr.cli.explain.open_client", lambda given: network)
     monkeypatch.setattr(
-        "dcnr.planning.explanations._explain_vnode", lambda net, session, vnode: {"found": [session.session, vnode]}
+        "dcnr.cli.planning.explanations._explain_vnode", lambda net, session, vnode: {"found": [session.session, vnode]}
     )
     result = CliRunner().invoke(app, ["explain", "head", "--session", "mine", "--json"])
     assert json.loads(result.stdout) == {"found": [info().session, "head"]}
@@ -372,8 +372,8 @@ def test_a_session_says_who_is_left_out_and_why(subject: str, monkeypatch: pytes
     net.__enter__.return_value, net.sessions.return_value = net, [session]
     net.nodes.return_value = [replace(node(), leaving=True)]
     monkeypatch.setattr("dcnr.cli.explain.open_client", lambda given: net)
-    monkeypatch.setattr("dcnr.planning.explanations.explain_model", lambda net, name: None)
-    monkeypatch.setattr("dcnr.planning.explanations._explain_vnode", MagicMock(side_effect=UnknownName("no VNode")))
+    monkeypatch.setattr("dcnr.cli.planning.explanations.explain_model", lambda net, name: None)
+    monkeypatch.setattr("dcnr.cli.planning.explanations._explain_vnode", MagicMock(side_effect=UnknownName("no VNode")))
     explained = json.loads(CliRunner().invoke(app, ["explain", subject, "--json"]).stdout)
     assert (explained["session"], explained["readers"]) == (session.session, session.left_out)
     assert explained["unused"].startswith(f"{node().descriptor.peer}: it is paused")

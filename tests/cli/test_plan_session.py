@@ -11,19 +11,19 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.cli.planning.remarks import idle_remark
 from dcnr.model.compatibility import offered
 from dcnr.model.lora import LoRA
+from dcnr.model.recipe.recipe import FEATURES, Recipe
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.placement.occupancy import idle_cores
-from dcnr.planning.remarks import idle_remark
-from dcnr.training.recipe import FEATURES, Recipe
 from tests import hub_server
 from tests.cli.test_nodes import node
 from tests.cli.test_plan import told
 from tests.cli.test_usage import dcnr
 from tests.client.fake import RECORD, info
-from tests.huggingface.text_folders import byte_level
+from tests.compute.formats.text_folders import byte_level
 
 NAME = "somebody/small"
 CONFIG = {

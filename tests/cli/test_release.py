@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 from dcnr.cli import release
 from dcnr.cli.main import app
 from dcnr.ids import NetworkId
-from dcnr.session.release import Release, ReleaseInfo
+from dcnr.protocol.session.release import Release, ReleaseInfo
 
 
 def test_a_rollback_by_the_name_of_a_release_names_the_model(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -37,7 +37,7 @@ def test_the_address_comes_from_the_highest_layer(flags, variables, config, expe
     def taken(address: str) -> None:
         raise AddressInUse(f"{address} is taken")
 
-    monkeypatch.setattr("dcnr.roles.web.listening", taken)
+    monkeypatch.setattr("dcnr.gateway.web_server.listening", taken)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     file = tmp_path / "dcnr.toml"
     file.write_text(config)

@@ -27,13 +27,13 @@ from dcnr.cli.main import parser
 from dcnr.cli.service import lifecycle
 from dcnr.cli.service.definition import THIS_VERSION, Service, installed
 from dcnr.cli.service.unit import unit_text
+from dcnr.community.membership.community import COMMUNITY
 from dcnr.errors import UsageError
-from dcnr.membership.community import COMMUNITY
-from dcnr.roles.state import joined_home
-from dcnr.system import settings
-from dcnr.system.home_lock import named_user, user_of
-from dcnr.system.totals import Totals
-from dcnr.transport.grpc import credentials, status
+from dcnr.pnode.process import settings
+from dcnr.runtime.home.home_lock import named_user, user_of
+from dcnr.runtime.home.totals import Totals
+from dcnr.runtime.process.state import joined_home
+from dcnr.runtime.transport.grpc import credentials, status
 from tests.children import is_alive
 from tests.cli.test_invite import INVITE
 from tests.cli.test_usage import dcnr
@@ -339,7 +339,7 @@ def test_a_members_command_replaces_a_pnode_of_her_community_in_a_terminal(commu
     home.mkdir(parents=True)
     (home / COMMUNITY).write_text(json.dumps({"community": community, "addresses": [], "charters": []}))
     program = (
-        "import pathlib, sys; from dcnr.system.home_lock import lock_home; "
+        "import pathlib, sys; from dcnr.runtime.home.home_lock import lock_home; "
         "lock_home(pathlib.Path(sys.argv[1])); print(flush=True); sys.stdin.read()"
     )
     words = sys.executable, "-c", program, home / "lock"

@@ -7,8 +7,8 @@ from dcnr.cli.main import app
 from dcnr.errors import Unavailable
 from dcnr.model.analysis import analyse
 from dcnr.model.templates import gpt
-from dcnr.roles.kernel_choice import KERNELS
-from dcnr.roles.serving import serving_backend
+from dcnr.pnode.process.serving import serving_backend
+from dcnr.runtime.process.kernel_choice import KERNELS
 
 
 def pnode_of_up(tmp_path, monkeypatch, typed):
@@ -21,8 +21,8 @@ def pnode_of_up(tmp_path, monkeypatch, typed):
 
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setattr("signal.signal", lambda *_: None)
-    monkeypatch.setattr("dcnr.runtime.supervisor.LocalNetwork", network)
-    monkeypatch.setattr("dcnr.roles.pnode.run_pnode", started.update)
+    monkeypatch.setattr("dcnr.runtime.local.supervisor.LocalNetwork", network)
+    monkeypatch.setattr("dcnr.pnode.process.main.run_pnode", started.update)
     CliRunner().invoke(app, ["up", *typed])
     CliRunner().invoke(app, arguments)
     return started

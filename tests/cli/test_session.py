@@ -14,9 +14,9 @@ import pytest
 from dcnr.cli.session import _read, list_sessions
 from dcnr.cli.show.session import audit_facts, audits_in_words
 from dcnr.ids import DatasetId, PeerId
+from dcnr.model.recipe.recipe import SGD, AdamW, Muon, Optimizer
 from dcnr.protocol.messages import AuditTally, Unaudited
-from dcnr.session.record import Record
-from dcnr.training.recipe import SGD, AdamW, Muon, Optimizer
+from dcnr.protocol.session.record import Record
 from tests.cli.test_nodes import node
 from tests.client.fake import RECORD, info, session_record
 

@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 from dcnr.cli import session_export
 from dcnr.cli.main import app
 from dcnr.errors import SessionFailed
-from dcnr.session import events as e
+from dcnr.protocol.session import events as e
 from tests.client.fake import info, record
 
 HEADER = "step,unix_s,checkpointed,tokens,train/loss,train/learning_rate,train/grad_scale"

@@ -7,16 +7,16 @@ from types import SimpleNamespace
 
 import pytest
 
+from dcnr.base.limits import VERSION
+from dcnr.cli.charter_drafts import standby_key
 from dcnr.cli.show.health import warnings
 from dcnr.cli.show.standbys import advise_founder, described
 from dcnr.client.people import PersonalKey
-from dcnr.config import VERSION
+from dcnr.community.membership.identity import peer_of
+from dcnr.community.membership.invite import parse_invite
+from dcnr.community.trust.charter import Charter
 from dcnr.errors import Unavailable
-from dcnr.membership.identity import peer_of
-from dcnr.membership.invite import parse_invite
 from dcnr.protocol import messages as m
-from dcnr.system.charter_drafts import standby_key
-from dcnr.trust.charter import Charter
 from tests.cli.test_nodes import node
 from tests.cli.test_usage import dcnr
 

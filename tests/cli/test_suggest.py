@@ -3,14 +3,14 @@
 import pytest
 
 from dcnr import pretrained
+from dcnr.cli.planning import recommended
+from dcnr.cli.planning.memory import fitting, inference_bytes
+from dcnr.cli.planning.recommended import RECOMMENDED, in_q4_k_m
+from dcnr.cli.planning.suggestions import fine_tuning_forecast, serving_forecast, stored_bytes
 from dcnr.model.analysis import analyse
 from dcnr.model.io.yaml_file import dump_network
 from dcnr.model.tensor_types import without_tensor_types
 from dcnr.orchestrator.placement.problem import Candidate
-from dcnr.planning import recommended
-from dcnr.planning.memory import fitting, inference_bytes
-from dcnr.planning.recommended import RECOMMENDED, in_q4_k_m
-from dcnr.planning.suggestions import fine_tuning_forecast, serving_forecast, stored_bytes
 from tests.cli.test_plan import told
 from tests.cli.test_usage import dcnr
 from tests.random_gguf import SMALL_MOE, SMALL_QWEN35, write_random

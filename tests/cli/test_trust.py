@@ -15,19 +15,19 @@ from dcnr.cli.identity import open_identity
 from dcnr.cli.main import app
 from dcnr.cli.show import display
 from dcnr.cli.show.display import follow_or_detach
+from dcnr.community.membership.identity import is_signed
+from dcnr.community.trust.charter import id_of
+from dcnr.community.trust.expiry import trust_warning
+from dcnr.community.trust.operators import CERTIFICATE, Certificates, read_certificate
+from dcnr.community.trust.verdict import GONE, NOBODY, UNTRUSTED
 from dcnr.errors import UnknownName
 from dcnr.ids import PeerId
-from dcnr.membership.identity import is_signed
 from dcnr.protocol import messages as m
-from dcnr.roles.state import client_key
-from dcnr.runtime.keys import PrivateKey, verify
-from dcnr.system.charter_files import open_envelope, seal
-from dcnr.trust.charter import id_of
-from dcnr.trust.expiry import trust_warning
-from dcnr.trust.operators import CERTIFICATE, Certificates, read_certificate
-from dcnr.trust.verdict import GONE, NOBODY, UNTRUSTED
+from dcnr.runtime.driver.keys import PrivateKey, verify
+from dcnr.runtime.home.charter_files import open_envelope, seal
+from dcnr.runtime.process.state import client_key
 from tests.cli.test_nodes import node
-from tests.transport.community import CHARTER, GOVERNOR
+from tests.runtime.transport.community import CHARTER, GOVERNOR
 
 PNODE, OTHER, INVITE = "1234" + "a" * 36, "1235" + "b" * 36, "c" * 12
 BEN = PrivateKey(bytes([21]) * 32).key.hex()

@@ -5,18 +5,18 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.cli.verification.evidence import _compare_response
+from dcnr.community.membership.identity import peer_of
+from dcnr.community.trust.evidence import description_key
+from dcnr.community.trust.responses import WrongResponse
 from dcnr.errors import NotFound
-from dcnr.membership.identity import peer_of
-from dcnr.session.release import weights_key
-from dcnr.training.dataset import tokenizer_key
-from dcnr.trust.evidence import description_key
-from dcnr.trust.responses import WrongResponse
-from dcnr.verification.evidence import _compare_response
+from dcnr.model.recipe.dataset import tokenizer_key
+from dcnr.protocol.session.release import weights_key
 from tests.client.test_evidence import Storing
-from tests.inference.test_auditor import ASKS, DIGITS, HOSTS, KEYS, TOKENIZER, Model
+from tests.community.trust.test_responses import AUDITOR, signed
 from tests.numerics.test_evidence import check
 from tests.orchestrator.test_evidence import Office
-from tests.trust.test_responses import AUDITOR, signed
+from tests.pnode.workers.test_auditor import ASKS, DIGITS, HOSTS, KEYS, TOKENIZER, Model
 
 
 class Network(Storing):

@@ -32,7 +32,15 @@ def no_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.trial
 def test_help_loads_only_what_it_shows() -> None:
-    heavy = {"grpc", "torch", "numpy", "asyncio", "tokenizers", "dcnr.protocol.messages", "dcnr.session.record"}
+    heavy = {
+        "grpc",
+        "torch",
+        "numpy",
+        "asyncio",
+        "tokenizers",
+        "dcnr.protocol.messages",
+        "dcnr.protocol.session.record",
+    }
     script = (
         "import sys; from dcnr.cli.main import app; app(['--help-all'], standalone_mode=False); "
         f"sys.exit(', '.join({heavy} & set(sys.modules)) or 0)"

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from dcnr.cli.session import begun_before, check_range
+from dcnr.cli.verification.session import recompute
+from dcnr.community.trust.recomputation import RecordedSteps, classes_of, combined, plan
 from dcnr.errors import ComputeError, NotFound, UsageError
 from dcnr.ids import Epoch, Incarnation, LogIndex, PeerId
-from dcnr.roles.compute_child import run_child
-from dcnr.runtime.forks import FORK_SERVERS
-from dcnr.session.log import Author, Entry, Kind
-from dcnr.trust.recomputation import RecordedSteps, classes_of, combined, plan
-from dcnr.verification.session import recompute
+from dcnr.protocol.session.log import Author, Entry, Kind
+from dcnr.runtime.local.forks import FORK_SERVERS
+from dcnr.runtime.process.compute_child import run_child
 
 
 def placed(index: int, base: int, classes: Mapping[str, str], kind: Kind = Kind.ROLLBACK) -> Entry:

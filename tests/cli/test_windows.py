@@ -17,16 +17,16 @@ from shutil import which
 import psutil
 import pytest
 
+from dcnr.base.installation import TORCH
+from dcnr.base.platform import machine
+from dcnr.base.platform.shell import quote_powershell
 from dcnr.cli.doctor.doctor import check_system
 from dcnr.cli.invite import volunteer_lines
 from dcnr.cli.service import detached, lifecycle, task_scheduler
 from dcnr.cli.service.definition import THIS_VERSION, Service, installed
 from dcnr.cli.service.tail import tail
 from dcnr.errors import Unavailable
-from dcnr.installation import TORCH
-from dcnr.platform import machine
-from dcnr.platform.shell import quote_powershell
-from dcnr.system.home_lock import named_user
+from dcnr.runtime.home.home_lock import named_user
 from tests.schtasks import sitecustomize as schtasks
 from tests.sources import ROOT
 from tests.waiting import until

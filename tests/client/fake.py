@@ -8,14 +8,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from dcnr.base.limits import Limits
 from dcnr.client.ports import Progress, ReadOptions, Toolkit
-from dcnr.config import Limits
 from dcnr.errors import NotFound, NotInThisVersion, Unreachable
 from dcnr.ids import DatasetId, Epoch, NetworkId, SessionId
 from dcnr.model.graph import Definition
 from dcnr.protocol.messages import Answered, Ask, EventRecord, FollowReplicas, GetStatus, Message, RowsRef, SessionInfo
-from dcnr.runtime.keys import verify
-from dcnr.session.events import SessionEvent
+from dcnr.protocol.session.events import SessionEvent
+from dcnr.runtime.driver.keys import verify
 from tests.records import RECORD
 
 QUICK = Limits(redial_first_s=0.0, redial_most_s=0.0)
@@ -124,8 +124,8 @@ class FakeNetwork:
         raise NotImplementedError
 
     def toolkit(self) -> Toolkit:
-        from dcnr.data.tables.rows import read_rows
-        from dcnr.data.text import load_tokenizer, prepare_text
+        from dcnr.compute.datasets.tables.rows import read_rows
+        from dcnr.compute.datasets.text import load_tokenizer, prepare_text
         from dcnr.model.io.yaml_file import load_network
 
         def prepare(source: Any, reading: ReadOptions, progress: Progress) -> Any:

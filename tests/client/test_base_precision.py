@@ -9,7 +9,7 @@ from dcnr.errors import UsageError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import LoRA
-from dcnr.training.recipe import Optimizer, Recipe
+from dcnr.model.recipe.recipe import Optimizer, Recipe
 from tests.orchestrator.test_int8_base import MODEL, new, without_kernels
 
 RECIPE = Recipe(steps=1, gradient_bits=8, lora=LoRA(4))

@@ -14,8 +14,8 @@ from contextlib import closing, contextmanager, suppress
 import grpc
 import pytest
 
+from dcnr.base.platform.loop_thread import LoopThread
 from dcnr.errors import UsageError
-from dcnr.platform.loop_thread import LoopThread
 
 IDLE = grpc.ChannelConnectivity.IDLE
 
@@ -162,7 +162,7 @@ def test_a_forked_process_is_told_why_no_client_works() -> None:
 
 @pytest.mark.timeout(20)
 def test_a_call_ends_although_its_loop_has_missed_a_wake_up(monkeypatch):
-    monkeypatch.setattr("dcnr.platform.processes.WAIT_SLICE_S", 0.05)  # As on Windows.
+    monkeypatch.setattr("dcnr.base.platform.processes.WAIT_SLICE_S", 0.05)  # As on Windows.
 
     async def miss_a_wake_up():
         loop = asyncio.get_running_loop()

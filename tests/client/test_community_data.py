@@ -6,13 +6,13 @@ import pytest
 
 from dcnr.client import community_data
 from dcnr.client.train_options import TrainOptions
+from dcnr.community.people.examples import ExcerptReference, RatedExample
 from dcnr.documents.content.passages import DocumentText, Passage, with_passages
 from dcnr.errors import InvalidData
 from dcnr.model.lora import LoRA
-from dcnr.people.examples import ExcerptReference, RatedExample
+from dcnr.model.recipe.defaults import DataSize
+from dcnr.model.recipe.recipe import AdamW
 from dcnr.protocol import messages as m
-from dcnr.training.defaults import DataSize
-from dcnr.training.recipe import AdamW
 from tests.chats import talk
 from tests.client.fake import FakeNetwork
 from tests.client.test_connect import ask

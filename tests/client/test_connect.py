@@ -30,6 +30,8 @@ from dcnr.ids import DatasetId, Incarnation, NetworkId, PeerId, SessionId
 from dcnr.model import templates
 from dcnr.model.builder import Graph
 from dcnr.model.graph import canonical_json
+from dcnr.model.recipe.dataset import Column, Manifest
+from dcnr.model.recipe.recipe import AdamW, Cosine, Recipe
 from dcnr.protocol.messages import (
     CreateNetwork,
     CreateSession,
@@ -48,10 +50,8 @@ from dcnr.protocol.messages import (
     SessionQuery,
     Status,
 )
-from dcnr.training.dataset import Column, Manifest
-from dcnr.training.recipe import AdamW, Cosine, Recipe
 from tests.client.fake import QUICK, FakeNetwork, info, session_record
-from tests.session.test_fit import text
+from tests.model.recipe.test_fit import text
 
 GPT = templates.gpt(layers=1, dim=8, heads=2, vocab=300, context=4)
 
@@ -227,7 +227,7 @@ class TestText:
     """Generation finds the session, its tokenizer, and gives whole characters."""
 
     def network(self, tmp_path: Path, reply: str, tokenizer: str = "bpe:256") -> FakeNetwork:
-        from dcnr.data.text import load_tokenizer
+        from dcnr.compute.datasets.text import load_tokenizer
 
         text = tmp_path / "book.txt"
         text.write_text("naïve café, naïve café\n" * 200)
@@ -271,7 +271,7 @@ class TestText:
 
     def test_a_special_token_in_a_prompt_is_text(self, tmp_path: Path) -> None:
         """What the tokenizer's file reserves comes from nobody's words; and so it is when the dataset is gone."""
-        from dcnr.data.text import train_tokenizer
+        from dcnr.compute.datasets.text import train_tokenizer
 
         document = json.loads(train_tokenizer(["naïve café"], 256).to_json())
         document["added_tokens"] = [
@@ -389,7 +389,7 @@ class TestWholeNumbers:
 
     @staticmethod
     def train(data: Any, told: list[str], target: str = "y", cost: str = "mse") -> Manifest:
-        from dcnr.roles.client import TOOLKIT
+        from dcnr.client.wiring import TOOLKIT
 
         graph = Graph("small")
         x = graph.input("x", [2], "float32")
@@ -481,7 +481,7 @@ class TestWholeNumbers:
 
 
 def test_stored_data_are_converted_once_and_only_for_a_recipe_that_can_be() -> None:
-    from dcnr.roles.client import TOOLKIT
+    from dcnr.client.wiring import TOOLKIT
 
     graph = Graph("small")
     graph.cost("mse", graph.linear(graph.input("x", [2], "float32"), out_dim=1), target="y")
@@ -524,7 +524,7 @@ def test_stored_data_are_converted_once_and_only_for_a_recipe_that_can_be() -> N
 
 
 def test_a_tokenizer_for_columns_is_refused() -> None:
-    from dcnr.roles.client import TOOLKIT
+    from dcnr.client.wiring import TOOLKIT
 
     fake = trainable()
     toolkit = replace(fake.toolkit(), prepare=TOOLKIT.prepare)

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from dcnr.client.description import describe
-from dcnr.session.events import parse
+from dcnr.protocol.session.events import parse
 
 PLACED = {
     "index": 3,

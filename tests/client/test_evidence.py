@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from dcnr.client.connect import AsyncClient
+from dcnr.community.trust.ledger import check_command
 from dcnr.errors import NotFound
 from dcnr.protocol import messages as m
-from dcnr.trust.ledger import check_command
 from tests.client.fake import QUICK, FakeNetwork
 
 ID = "ac3909e1700b" + "0" * 52

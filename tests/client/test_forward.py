@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 
 import dcnr
+from dcnr.base.limits import LIMITS, Limits
 from dcnr.client import forward
 from dcnr.client.connect import AsyncClient
 from dcnr.client.forward import ForwardInputs, Outputs
-from dcnr.config import LIMITS, Limits
 from dcnr.errors import InvalidData, NoCapacity, ProtocolError, UsageError
 from dcnr.model.graph import Definition
 from dcnr.protocol.messages import Forward, Forwarded, Message

@@ -12,23 +12,23 @@ from typing import Any
 
 import pytest
 
+from dcnr.base.limits import Limits
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers
 from dcnr.client.replicas import analysed, expected_context
-from dcnr.completions.outputs import TokenChunk
-from dcnr.completions.request import CompletionParams
-from dcnr.config import Limits
+from dcnr.community.trust.readers import TRUSTED_DATA
+from dcnr.compute.completions.outputs import TokenChunk
+from dcnr.compute.completions.request import CompletionParams
 from dcnr.errors import NoCapacity, Refused, Unavailable, UnknownName, Unreachable, UsageError
+from dcnr.gateway.text_models import CachedGenerator, TextModel, TextModels
 from dcnr.ids import NetworkId, PeerId, SessionId
-from dcnr.inference_types import CONSTRAINTS
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
+from dcnr.model.requests import CONSTRAINTS
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import NOT_SERVING
+from dcnr.protocol.messages.inference import NOT_SERVING
 from dcnr.reason_codes import AUDITED_MEMBERS, LEFT_OUT
-from dcnr.roles.text_models import CachedGenerator, TextModel, TextModels
-from dcnr.trust.readers import TRUSTED_DATA
 from tests import small_qwen3
 from tests.client.fake import FakeNetwork
 

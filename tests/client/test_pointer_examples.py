@@ -6,11 +6,11 @@ from dataclasses import replace
 import pytest
 
 from dcnr.client.pointer_examples import pointer_examples
+from dcnr.community.people.examples import ExcerptReference, RatedExample
 from dcnr.documents.content.passages import Passage
 from dcnr.documents.content.quotation import Quotation
 from dcnr.documents.language.sentences import sentences
 from dcnr.errors import InvalidData
-from dcnr.people.examples import ExcerptReference, RatedExample
 from tests.chats import talk
 from tests.client.test_community_data import FEE, POOL, SETTING, frozen, network
 

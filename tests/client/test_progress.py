@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.client import description
 from dcnr.client.progress import session_bar
-from dcnr.platform.progress_bar import progress_bar
-from dcnr.session.events import Finished, StepDone, Waiting
+from dcnr.protocol.session.events import Finished, StepDone, Waiting
 
 
 def step(number: int) -> StepDone:

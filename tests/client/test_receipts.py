@@ -9,8 +9,11 @@ import pytest
 from dcnr.client import replica_streams
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers
-from dcnr.completions.outputs import DECODING
-from dcnr.completions.request import CompletionParams
+from dcnr.community.trust.readers import COMMUNITY_DATA, PUBLIC_DATA
+from dcnr.community.trust.responses import ANSWER, ResponseReceipt
+from dcnr.community.trust.signatures import sign
+from dcnr.compute.completions.outputs import DECODING
+from dcnr.compute.completions.request import CompletionParams
 from dcnr.errors import (
     ComputeError,
     DCNRError,
@@ -22,14 +25,11 @@ from dcnr.errors import (
     Unreachable,
     UsageError,
 )
-from dcnr.inference_types import CONSTRAINTS
+from dcnr.model.recipe.recipe import SIGNED_TOKENS
+from dcnr.model.requests import CONSTRAINTS
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import CHECKED, PENDING, UNCHECKED, WRONG, TokenSignature
-from dcnr.runtime.keys import PrivateKey
-from dcnr.training.recipe import SIGNED_TOKENS
-from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA
-from dcnr.trust.responses import ANSWER, ResponseReceipt
-from dcnr.trust.signatures import sign
+from dcnr.protocol.messages.inference import CHECKED, PENDING, UNCHECKED, WRONG, TokenSignature
+from dcnr.runtime.driver.keys import PrivateKey
 from tests.client.test_inference import PROMPT, QUICK, Network, ask, drawn, news, replica, tokens
 
 KEY = PrivateKey(bytes(32))

@@ -10,18 +10,18 @@ from typing import Any
 import pytest
 
 from dcnr.client.connect import AsyncClient
-from dcnr.data.text import byte_tokenizer
+from dcnr.compute.datasets.text import byte_tokenizer
 from dcnr.errors import NotFound, Refused, UnknownName, UsageError
 from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.templates import gpt, mlp
 from dcnr.protocol import messages as m
-from dcnr.session.record import InitialCheckpoint
-from dcnr.session.release import Release
+from dcnr.protocol.session.record import InitialCheckpoint
+from dcnr.protocol.session.release import Release
 from tests.client.fake import QUICK, FakeNetwork, info
 from tests.client.test_run import stored_session
+from tests.protocol.session.test_release import RELEASE
 from tests.records import RECORD
-from tests.session.test_release import RELEASE
 
 ENTRY = m.ReleaseEntry(description=RELEASE.to_bytes(), added_unix_s=1.0, promoted=True, current=True)
 MADE = m.ReleaseProgress(done_bytes=9, size_bytes=9, releases=(ENTRY,))

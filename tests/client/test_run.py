@@ -35,10 +35,10 @@ from dcnr.protocol.messages import (
     SessionQuery,
     Validated,
 )
-from dcnr.session.checkpoint import CheckpointManifest, StoredState
-from dcnr.session.events import Failed, Finished, Placed, SessionEvent, StepDone, Stopped, Waiting
-from dcnr.session.log import manifest_key, object_key
-from dcnr.session.record import Record
+from dcnr.protocol.session.checkpoint import CheckpointManifest, StoredState
+from dcnr.protocol.session.events import Failed, Finished, Placed, SessionEvent, StepDone, Stopped, Waiting
+from dcnr.protocol.session.log import manifest_key, object_key
+from dcnr.protocol.session.record import Record
 from tests.client.fake import QUICK, FakeNetwork, Script, info, record
 from tests.records import RECORD
 

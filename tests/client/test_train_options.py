@@ -11,9 +11,9 @@ from dcnr.client.blocking import Client
 from dcnr.client.connect import AsyncClient
 from dcnr.client.train_options import TrainOptions
 from dcnr.model.lora import LoRA
-from dcnr.training.defaults import DataSize
-from dcnr.training.options import options_of
-from dcnr.training.recipe import AdamW, Linear, Recipe, RecipeOptions
+from dcnr.model.recipe.defaults import DataSize
+from dcnr.model.recipe.options import options_of
+from dcnr.model.recipe.recipe import AdamW, Linear, Recipe, RecipeOptions
 
 
 @pytest.mark.parametrize("name", options_of(TrainOptions))

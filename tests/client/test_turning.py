@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from dcnr.base.limits import Limits
 from dcnr.client.connect import AsyncClient
 from dcnr.client.run import AsyncRun
-from dcnr.config import Limits
 from dcnr.errors import NotOwner, Unreachable
 from dcnr.ids import Incarnation, NetworkId, PeerId, SessionId
 from dcnr.protocol.messages import (
@@ -28,7 +28,7 @@ from dcnr.protocol.messages import (
     SessionQuery,
     Status,
 )
-from dcnr.session.events import Finished, SessionEvent, StepDone
+from dcnr.protocol.session.events import Finished, SessionEvent, StepDone
 from tests.client.fake import QUICK, FakeNetwork, Script, info, record
 
 FINISHED = Finished(step=4, loss=0.25)

@@ -14,7 +14,7 @@ import pytest
 
 from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError
 from dcnr.ids import Sha256
-from dcnr.runtime.ports import Store
+from dcnr.runtime.driver.ports import Store
 
 
 def sha256_of(data: bytes) -> Sha256:

@@ -7,8 +7,8 @@ import dcnr
 from dcnr.cli.connection import find_network
 from dcnr.cli.nodes import node_state
 from dcnr.client.inference import Answers
+from dcnr.community.membership.names import name_of
 from dcnr.errors import Unavailable
-from dcnr.membership.names import name_of
 from dcnr.protocol.messages import Ask, Sampling
 from tests.waiting import PAUSE_S, until
 

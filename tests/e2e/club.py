@@ -19,8 +19,8 @@ from functools import cache
 
 import dcnr
 from dcnr.cli.connection import find_network
+from dcnr.community.membership.names import name_of
 from dcnr.devtools.namespaces import run
-from dcnr.membership.names import name_of
 from tests import small_qwen3
 from tests.waiting import until
 

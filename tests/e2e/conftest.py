@@ -2,7 +2,7 @@
 
 import pytest
 
-from dcnr.compute.environment import prepare
+from dcnr.compute.training.environment import prepare
 from tests.fork_server import MICROBATCH_DELAY
 from tests.portable import HAS_TORCH
 

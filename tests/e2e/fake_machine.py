@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from dcnr.cli.main import main
-from dcnr.system import sensors
+from dcnr.runtime.home import sensors
 
 if __name__ == "__main__":
     sensors.POWER_SUPPLIES = folder = Path(os.environ["FAKE_MACHINE"])

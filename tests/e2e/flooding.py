@@ -10,11 +10,11 @@ import sys
 from typing import Any
 
 from dcnr.cli.main import app
-from dcnr.dataservice.snapshot_store import SnapshotStore
 from dcnr.errors import DCNRError
 from dcnr.ids import SHARED, SessionId, Sha256
-from dcnr.system.home import HomeFolder
-from dcnr.transport.grpc.data_client import DataClient
+from dcnr.runtime.data_service.snapshot_store import SnapshotStore
+from dcnr.runtime.home.home import HomeFolder
+from dcnr.runtime.transport.grpc.data_client import DataClient
 
 JUNK_BYTES = 1 << 20
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from dcnr.client.blocking import Client, Run
 from dcnr.errors import Unavailable
-from dcnr.session.events import RecoveryPhase, SessionEvent, StepDone, Suspended, parse
+from dcnr.protocol.session.events import RecoveryPhase, SessionEvent, StepDone, Suspended, parse
 from tests.waiting import until
 
 ENDLESS = 10_000

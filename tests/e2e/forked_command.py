@@ -7,9 +7,9 @@ import os
 import subprocess
 import sys
 
-from dcnr.platform.children import command
-from dcnr.platform.forks import can_fork
-from dcnr.runtime.forks import FORK_SERVERS, PNODE
+from dcnr.base.platform.children import command
+from dcnr.base.platform.forks import can_fork
+from dcnr.runtime.local.forks import FORK_SERVERS, PNODE
 from tests.fork_server import PLAIN
 
 CLI = "dcnr.cli.main"

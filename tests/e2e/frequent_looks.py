@@ -1,7 +1,7 @@
 """The command line of a process that looks at its addresses twice a second, and asks its router again after five seconds."""
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli import main as cli
-from dcnr.config import LIMITS
 
 
 def main():

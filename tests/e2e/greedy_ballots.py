@@ -5,7 +5,7 @@ Its gateway also lets go of idle models soon, because a release cannot be delete
 
 import sys
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.protocol.messages import Sampling
 from tests.e2e import short_ballots
 

@@ -1,7 +1,7 @@
 """The command line of a PNode whose KV caches grow again a second after other work has needed their memory."""
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli import main as cli
-from dcnr.config import LIMITS
 
 
 def main():

@@ -1,7 +1,7 @@
 """The command line of a PNode whose GPU returns a second after other work has needed its memory."""
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli import main as cli
-from dcnr.config import LIMITS
 
 
 def main():

@@ -11,11 +11,11 @@ import json
 import sys
 from dataclasses import replace
 
-from dcnr.config import LIMITS
-from dcnr.membership.reachability import ReachabilityVerdict
-from dcnr.transport.grpc.reach import Reach
-from dcnr.transport.port_mapping import PortMapper
-from tests.transport.peers import Peer
+from dcnr.base.limits import LIMITS
+from dcnr.community.membership.reachability import ReachabilityVerdict
+from dcnr.runtime.transport.grpc.reach import Reach
+from dcnr.runtime.transport.port_mapping import PortMapper
+from tests.runtime.transport.peers import Peer
 
 
 def tell(**facts: object) -> None:

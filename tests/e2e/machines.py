@@ -8,7 +8,7 @@ import signal
 import sys
 from pathlib import Path
 
-from dcnr.runtime.forks import PNODE
+from dcnr.runtime.local.forks import PNODE
 from tests.sources import ROOT
 from tests.waiting import until
 

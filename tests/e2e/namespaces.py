@@ -14,10 +14,10 @@ from typing import IO, Any
 
 import pytest
 
+from dcnr.base.platform.children import ChildProcess
 from dcnr.devtools import namespaces
 from dcnr.devtools.namespaces import missing
-from dcnr.platform.children import ChildProcess
-from dcnr.runtime.forks import FORK_SERVERS
+from dcnr.runtime.local.forks import FORK_SERVERS
 from tests.e2e.inside import SETTINGS
 
 

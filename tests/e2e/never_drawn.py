@@ -1,9 +1,9 @@
 """The command line of an orchestrator whose draws select no training, so that only idle audits find a lie. Its sessions wait for
 them however slow the machine is."""
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli import main as cli
-from dcnr.config import LIMITS
-from dcnr.trust.ledger import Ledger
+from dcnr.community.trust.ledger import Ledger
 
 
 def main():

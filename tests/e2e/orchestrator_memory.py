@@ -26,7 +26,7 @@ MEASURED = "orchestrator", "gateway", "standby-1"
 SMALL_EVENT_LOGS = """
 import sys
 if "dcnr.cli.main" in sys.orig_argv:
-    from dcnr.config import LIMITS
+    from dcnr.base.limits import LIMITS
     object.__setattr__(LIMITS, "event_log_entries", 100)
 """
 

@@ -10,10 +10,10 @@ from select import select
 
 import dcnr
 from dcnr.cli.trust import Operator
-from dcnr.compute.environment import prepare
-from dcnr.membership.invite import Invite
-from dcnr.session.events import CheckpointCommitted, RecoveryPhase, StepDone
-from dcnr.session.record import Record
+from dcnr.community.membership.invite import Invite
+from dcnr.compute.training.environment import prepare
+from dcnr.protocol.session.events import CheckpointCommitted, RecoveryPhase, StepDone
+from dcnr.protocol.session.record import Record
 
 MEMBERS = 3
 CONTEXT = 256

@@ -11,7 +11,7 @@ from statistics import median
 import dcnr
 from dcnr.devtools.bench.serve_load import loaded
 from dcnr.protocol.messages import Sampling
-from dcnr.session.events import RecoveryPhase, StepDone
+from dcnr.protocol.session.events import RecoveryPhase, StepDone
 
 ADDRESS, NAME, PROMPT = "127.0.0.1:50050", "model", tuple(range(20, 52))
 LORA = {"lora": dcnr.LoRA(), "steps": 3, "batch_size": 2, "optimizer": dcnr.AdamW(lr=1e-3), "schedule": dcnr.Constant()}

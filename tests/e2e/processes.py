@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 from dcnr.client.blocking import Client, Run
-from dcnr.runtime.supervisor import Child, LocalNetwork
+from dcnr.runtime.local.supervisor import Child, LocalNetwork
 from tests.released import old_version
 from tests.waiting import until
 

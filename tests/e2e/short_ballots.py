@@ -1,7 +1,7 @@
 """The command line of a gateway whose ballots have short answers. An untrained model goes on to the limit, and so does its rival."""
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli import main as cli
-from dcnr.config import LIMITS
 
 BALLOT_TOKENS = 48
 

@@ -17,12 +17,12 @@ from dataclasses import replace
 from pathlib import Path
 from statistics import fmean
 
+from dcnr.compute.formats import hub, read_definition
 from dcnr.devtools.bench.scale_home_links import LORA_STEPS
 from dcnr.devtools.sim.bandwidth import Bandwidth
 from dcnr.devtools.sim.scale import ScaleSetting, ScaleWorld
-from dcnr.huggingface import hub, read_definition
 from dcnr.model.lora import INT8, LoRA
-from dcnr.training.hyperparameters import Hyperparameters
+from dcnr.model.recipe.hyperparameters import Hyperparameters
 from tests.e2e.namespaces import Host, Internet
 from tests.waiting import until
 

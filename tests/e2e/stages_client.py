@@ -5,10 +5,10 @@ import json
 from dataclasses import replace
 
 import dcnr
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.membership.names import name_of
 from dcnr.devtools.bench import serve_load
 from dcnr.devtools.bench.serve_latency import stage_memory
-from dcnr.membership.names import name_of
 from dcnr.model.analysis import analyse
 from dcnr.model.audit_memory import least_auditor_bytes
 from dcnr.model.rewrite import SERVING, rewritten

@@ -14,15 +14,15 @@ from safetensors.numpy import load_file
 from typer.testing import CliRunner
 
 import dcnr
+from dcnr.base.limits import LIMITS
 from dcnr.cli.main import app
-from dcnr.config import LIMITS
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.record import Record
-from dcnr.session.release import WEIGHTS
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import WEIGHTS
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import hub_server, small_gpt2
-from tests.huggingface.conftest import peft, transformers  # noqa: F401
+from tests.compute.formats.conftest import peft, transformers  # noqa: F401
 
 BASE, ADAPTER = "somebody/small-gpt2", "somebody/small-lora"
 

@@ -13,12 +13,12 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.huggingface import read_pretrained
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.compute.formats import read_pretrained
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import hub_server, small_qwen3
+from tests.compute.formats.conftest import _imported
 from tests.e2e.forked_command import start_command
 from tests.e2e.test_gateway import ask
-from tests.huggingface.conftest import _imported
 from tests.other_account import as_other_account
 from tests.schemas import validate
 from tests.tool_templates import HERMES, WEATHER

@@ -11,9 +11,9 @@ import pytest
 
 import dcnr
 from dcnr.errors import InvalidData, NoCapacity
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import CheckpointCommitted, CheckpointDamaged, Finished, Placed, StepDone, Stopped
-from dcnr.session.log import object_key
+from dcnr.protocol.session.events import CheckpointCommitted, CheckpointDamaged, Finished, Placed, StepDone, Stopped
+from dcnr.protocol.session.log import object_key
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import ENDLESS, Following, recorded
 from tests.e2e.forked_command import start_command
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns, train

@@ -14,11 +14,11 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.compute.kernels.formats.grouped import GroupedMatrix
 from dcnr.devtools.bench.finetune_quality import served_loss
-from dcnr.kernels.formats.grouped import GroupedMatrix
 from dcnr.model.weight_formats import WEIGHT_FORMATS
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.record import Record
+from dcnr.protocol.session.record import Record
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_qwen3
 from tests.without_torch import without_torch
 

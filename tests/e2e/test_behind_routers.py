@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from dcnr.platform.children import ChildProcess
-from dcnr.runtime.forks import ORCHESTRATOR, PNODE
+from dcnr.base.platform.children import ChildProcess
+from dcnr.runtime.local.forks import ORCHESTRATOR, PNODE
 from tests.e2e.namespaces import Host, Internet, require_namespaces
 from tests.sources import ROOT
 from tests.waiting import until

@@ -20,11 +20,11 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client
+from dcnr.compute.oracle import Trainer
 from dcnr.devtools.faults.chaos_plan import faults
 from dcnr.errors import UnknownName
-from dcnr.oracle import Trainer
-from dcnr.session.events import CheckpointCommitted, StepDone
-from dcnr.session.record import Record
+from dcnr.protocol.session.events import CheckpointCommitted, StepDone
+from dcnr.protocol.session.record import Record
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_exact import text_like_columns, train
 from tests.s3_server import S3Server

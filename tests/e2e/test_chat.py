@@ -19,8 +19,8 @@ from typer.testing import CliRunner, Result
 import dcnr
 from dcnr.cli.default_model import OFFERED
 from dcnr.cli.main import app
-from dcnr.huggingface import read_pretrained
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.compute.formats import read_pretrained
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import hub_server, small_qwen3
 from tests.waiting import until
 

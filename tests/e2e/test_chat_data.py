@@ -9,12 +9,12 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.compute.formats import read_pretrained
 from dcnr.errors import InvalidData, UsageError
-from dcnr.huggingface import read_pretrained
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.record import Record
-from dcnr.training.dataset import Manifest
-from dcnr.training.recipe import Recipe
+from dcnr.model.recipe.dataset import Manifest
+from dcnr.model.recipe.recipe import Recipe
+from dcnr.protocol.session.record import Record
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_qwen3
 from tests.chats import talk
 

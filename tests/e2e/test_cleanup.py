@@ -6,13 +6,13 @@ import urllib.request
 import pytest
 
 import dcnr
-from dcnr.config import OLDEST_VERSION, VERSION
+from dcnr.base.limits import OLDEST_VERSION, VERSION
 from dcnr.protocol import messages as m
-from dcnr.session.events import Finished
+from dcnr.protocol.session.events import Finished
 from tests.e2e import test_full_disk, test_standby_commands
 from tests.e2e.test_exact import text_like_columns, train
 from tests.e2e.test_standby_commands import Club, call, run
-from tests.metrics.scraping import free_address
+from tests.orchestrator.process.metrics.scraping import free_address
 from tests.released import old_version
 from tests.waiting import until
 

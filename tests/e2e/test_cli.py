@@ -17,11 +17,11 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner, Result
 
+from dcnr.base.platform.terminal import strip_controls
 from dcnr.cli.main import app
-from dcnr.platform.terminal import strip_controls
-from dcnr.runtime.supervisor import PROCESSES, LocalNetwork
+from dcnr.runtime.local.supervisor import PROCESSES, LocalNetwork
 from tests.e2e.forked_command import start_command
-from tests.system.event_files import points
+from tests.runtime.home.event_files import points
 
 pytestmark = pytest.mark.trial
 
@@ -241,7 +241,7 @@ def test_a_recomputation_that_differs_says_where(local: LocalNetwork, trained: l
     from dataclasses import replace
 
     import dcnr as package
-    from dcnr.verification.session import collect, recompute
+    from dcnr.cli.verification.session import collect, recompute
 
     with package.connect(local.address) as net:
         evidence = collect(net, net.session(trained[0]["session"]), STEPS - 1, STEPS)

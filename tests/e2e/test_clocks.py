@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e import off_clock
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns, train
 

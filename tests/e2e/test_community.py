@@ -15,17 +15,17 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.community.membership.discovery import REMEMBERED
+from dcnr.community.membership.invite import Invite
+from dcnr.community.trust.charter import Charter
+from dcnr.compute.oracle import Trainer
 from dcnr.errors import Refused
-from dcnr.membership.discovery import REMEMBERED
-from dcnr.membership.invite import Invite
-from dcnr.oracle import Trainer
-from dcnr.roles.state import client_key, joined_home
-from dcnr.runtime.keys import open_key
-from dcnr.runtime.supervisor import Child
-from dcnr.session.record import Record
-from dcnr.system.charter_files import seal, to_file
-from dcnr.system.home import HomeFolder, community_of
-from dcnr.trust.charter import Charter
+from dcnr.protocol.session.record import Record
+from dcnr.runtime.driver.keys import open_key
+from dcnr.runtime.home.charter_files import seal, to_file
+from dcnr.runtime.home.home import HomeFolder, community_of
+from dcnr.runtime.local.supervisor import Child
+from dcnr.runtime.process.state import client_key, joined_home
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.waiting import until
 

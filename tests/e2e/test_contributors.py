@@ -11,13 +11,13 @@ import psutil
 import pytest
 
 import dcnr
+from dcnr.cli.verification.session import collect, recompute
 from dcnr.client.blocking import Client, Run
-from dcnr.machine import HUNG
-from dcnr.runtime.process_worker import PROGRAM
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import Other
-from dcnr.session.log import Entry, Kind
-from dcnr.verification.session import collect, recompute
+from dcnr.protocol.machine import HUNG
+from dcnr.protocol.session.events import Other
+from dcnr.protocol.session.log import Entry, Kind
+from dcnr.runtime.driver.process_worker import PROGRAM
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import ENDLESS, Following
 from tests.waiting import until
 

@@ -12,21 +12,21 @@ import pytest
 
 import dcnr
 from dcnr.cli.identity import open_identity
-from dcnr.huggingface import read_pretrained
+from dcnr.compute.formats import read_pretrained
 from dcnr.protocol import messages as m
-from dcnr.roles.state import copy_home
-from dcnr.session.release import WEIGHTS
-from dcnr.store.folder import FolderStore
-from dcnr.store.mirror import markers
-from dcnr.store.mirror.checking import check
-from dcnr.system.home import community_of
-from dcnr.system.home_lock import named_user
-from dcnr.system.totals import Totals
+from dcnr.protocol.session.release import WEIGHTS
+from dcnr.runtime.home.home import community_of
+from dcnr.runtime.home.home_lock import named_user
+from dcnr.runtime.home.totals import Totals
+from dcnr.runtime.process.state import copy_home
+from dcnr.runtime.store.folder import FolderStore
+from dcnr.runtime.store.mirror.checking import check
+from dcnr.runtime.store.replication import markers
 from tests import small_qwen3
 from tests.e2e import test_standby_commands, test_tutorials
 from tests.e2e.asking import ask_every_replica
 from tests.e2e.test_standby_commands import Club, call, run
-from tests.metrics.scraping import free_address
+from tests.orchestrator.process.metrics.scraping import free_address
 from tests.waiting import until
 
 processes, world = test_standby_commands.processes, test_tutorials.world

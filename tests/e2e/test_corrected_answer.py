@@ -6,12 +6,12 @@ With ``SCREENSHOTS=FOLDER``, it saves each view at 390 and 1,400 pixels.
 import pytest
 
 import dcnr
-from dcnr.huggingface import read_pretrained
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.compute.formats import read_pretrained
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import reciting_model
-from tests.dashboard.browser import browser, shows
 from tests.e2e.test_members_day import look, run
 from tests.e2e.test_people import call, press, visit
+from tests.gateway.dashboard.browser import browser, shows
 
 WRONG, RIGHT = "Anna Berg is the treasurer.", "Omar Haddad is."
 DECISION = "Omar Haddad takes over the accounts."

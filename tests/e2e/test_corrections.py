@@ -6,8 +6,8 @@ from contextlib import ExitStack
 import pytest
 
 import dcnr
+from dcnr.client.wiring import connect_async
 from dcnr.protocol import messages as m
-from dcnr.roles.client import connect_async
 from tests.e2e.test_moderation import MARKUP, example, local, waits_for  # noqa: F401
 from tests.e2e.test_people import call, run  # noqa: F401
 from tests.e2e.test_standby_pages import Standby

@@ -10,10 +10,10 @@ import aiohttp
 import pytest
 
 import dcnr
-from dcnr.config import LIMITS
-from dcnr.data.text import byte_tokenizer
-from dcnr.platform import machine
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.base.limits import LIMITS
+from dcnr.base.platform import machine
+from dcnr.compute.datasets.text import byte_tokenizer
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.test_inference import ENDLESS
 from tests.e2e.test_releases import Half
 from tests.waiting import until

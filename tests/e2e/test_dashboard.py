@@ -12,11 +12,11 @@ import aiohttp
 import pytest
 
 import dcnr
-from tests.dashboard.browser import browser, shows
-from tests.dashboard.crowd import status
 from tests.e2e.forked_command import start_command
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_misbehaving import found_community, processes, trusted_invite
+from tests.gateway.dashboard.browser import browser, shows
+from tests.gateway.dashboard.crowd import status
 
 __all__ = ["processes"]
 

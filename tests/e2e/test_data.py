@@ -15,15 +15,15 @@ from typer.testing import CliRunner, Result
 import dcnr
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client
-from dcnr.data.text import load_tokenizer
+from dcnr.compute.datasets.text import load_tokenizer
+from dcnr.compute.oracle import Trainer
 from dcnr.errors import InvalidData, UsageError
 from dcnr.model.io.yaml_file import dump_network
-from dcnr.oracle import Trainer
+from dcnr.model.recipe.dataset import Manifest, shard_key, tokenizer_key
 from dcnr.protocol.messages import RowsRef
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import Evaluated, StepDone
-from dcnr.session.record import Record
-from dcnr.training.dataset import Manifest, shard_key, tokenizer_key
+from dcnr.protocol.session.events import Evaluated, StepDone
+from dcnr.protocol.session.record import Record
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import ENDLESS, Following
 
 pytestmark = pytest.mark.trial

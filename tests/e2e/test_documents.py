@@ -13,17 +13,17 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
+from dcnr.base.limits import LIMITS
 from dcnr.cli.gateway import KEYS
 from dcnr.cli.main import app
-from dcnr.config import LIMITS
-from dcnr.data.documents.reader import READER_VERSION, Reader
-from dcnr.people.examples import RatedExample
+from dcnr.community.people.examples import RatedExample
+from dcnr.documents.readers.reader import READER_VERSION, Reader
 from dcnr.protocol import messages as m
-from dcnr.runtime.supervisor import LocalNetwork
-from tests.dashboard.browser import browser, overflowing_fonts, shows
-from tests.data.document_files import lines, pdf, scan, stream
+from dcnr.runtime.local.supervisor import LocalNetwork
+from tests.documents.readers.document_files import lines, pdf, scan, stream
 from tests.e2e.test_moderation import freeze, send
 from tests.e2e.test_people import call, visit
+from tests.gateway.dashboard.browser import browser, overflowing_fonts, shows
 from tests.gateway.test_uploads import RULES, read
 from tests.orchestrator.test_editions import edition
 from tests.orchestrator.test_versions import ANSWER, QUESTION
@@ -125,7 +125,7 @@ def test_a_date_is_found_corrected_and_kept_by_newer_readers(run, tmp_path, monk
     assert "2025-05-07" in run("documents", "list")
     assert "such as 2025-07-31" in run("documents", "date", "may.md", "8.5.2025", code=2)
     run("documents", "date", "may.md", "2025-05-08")
-    monkeypatch.setattr("dcnr.data.documents.reader.READER_VERSION", READER_VERSION + 1)
+    monkeypatch.setattr("dcnr.documents.readers.reader.READER_VERSION", READER_VERSION + 1)
     assert [added(run, club)["club/may.md"] for _ in range(2)] == ["reread", "unchanged"]
     assert "2025-05-08" in run("documents", "list")
     run("documents", "date", "may.md", "none")

@@ -11,17 +11,17 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
-from dcnr.answers.search.encoder import DEFAULT_ENCODER
-from dcnr.answers.search.stored_encoder import fetch_encoder
 from dcnr.cli.main import app
+from dcnr.client.wiring import connect_async
 from dcnr.documents.encoder_pieces import PIECE_BYTES
+from dcnr.gateway.answers.search.encoder import DEFAULT_ENCODER
+from dcnr.gateway.answers.search.stored_encoder import fetch_encoder
 from dcnr.ids import sha256_of
-from dcnr.roles.client import connect_async
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import hub_server
-from tests.answers import tiny_encoder
 from tests.e2e.test_moderation import waits_for
 from tests.e2e.test_standby_pages import Standby
+from tests.gateway.answers import tiny_encoder
 from tests.waiting import until
 
 pytestmark = pytest.mark.trial

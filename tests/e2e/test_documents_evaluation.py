@@ -5,9 +5,9 @@ import json
 import pytest
 from typer.testing import CliRunner
 
-from dcnr.answers.corrections.lookup import Corrections
 from dcnr.cli.main import app
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.gateway.answers.corrections.lookup import Corrections
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_qwen3
 
 FEE, OPEN, POEM = "What do pupils pay?", "Does our club have a sauna?", "Write a poem about the moon."

@@ -11,12 +11,12 @@ import psutil
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from dcnr.roles.https.domain import Domain
+from dcnr.gateway.https.domain import Domain
 from tests import small_qwen3
 from tests.e2e.machines import Machine
 from tests.e2e.namespaces import Internet, require_namespaces
 from tests.e2e.pebble import ACME_PORT, Pebble
-from tests.metrics.scraping import scrape, values
+from tests.orchestrator.process.metrics.scraping import scrape, values
 from tests.waiting import until
 
 NAME, STANDBY = "chat.club.test", "standby.club.test"

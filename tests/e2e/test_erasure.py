@@ -6,11 +6,11 @@ import urllib.request
 import pytest
 
 import dcnr
-from dcnr.huggingface import read_pretrained
+from dcnr.compute.formats import read_pretrained
 from dcnr.protocol import messages as m
 from tests import small_qwen3
 from tests.e2e.test_standby_commands import Club, call, processes, run  # noqa: F401
-from tests.metrics.scraping import free_address
+from tests.orchestrator.process.metrics.scraping import free_address
 from tests.orchestrator.test_moderation import document
 from tests.waiting import until
 

@@ -8,14 +8,14 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
+from dcnr.base.limits import LIMITS
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client
-from dcnr.config import LIMITS
+from dcnr.compute.formats import read_pretrained
 from dcnr.errors import InvalidData, NotFound, UsageError
-from dcnr.huggingface import read_pretrained
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_qwen3
 from tests.chats import talk
 from tests.e2e.processes import wait_for_nodes

@@ -5,11 +5,11 @@ import json
 import pytest
 
 import dcnr
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import Following
 from tests.e2e.test_frozen import BASE, assert_bits_of_the_oracle
 from tests.e2e.test_int8_base import train
-from tests.metrics.scraping import get
+from tests.orchestrator.process.metrics.scraping import get
 from tests.released import FOLDER, unpack
 from tests.released.test_store import ANSWER_OF_0_3, REQUEST_TO_0_3
 

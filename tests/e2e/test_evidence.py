@@ -12,9 +12,9 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.membership.names import Names
-from dcnr.session.events import CheckpointCommitted
-from dcnr.verification.session import collect, recompute
+from dcnr.cli.verification.session import collect, recompute
+from dcnr.community.membership.names import Names
+from dcnr.protocol.session.events import CheckpointCommitted
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_contributors import train
 from tests.e2e.test_misbehaving import found_community, processes

@@ -12,17 +12,17 @@ import pytest
 import torch
 
 import dcnr
+from dcnr.cli.verification.session import collect, recompute
 from dcnr.client.blocking import Client, Run
+from dcnr.compute.oracle import Trainer
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import MetricSpec, canonical_json, json_bytes
 from dcnr.model.network import METRICS
-from dcnr.oracle import Trainer
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import CheckpointCommitted, Other, PNodeLost, RecoveryPhase, StepDone, Stopped
-from dcnr.session.record import Record
-from dcnr.training.recipe import Optimizer, Recipe, Schedule
-from dcnr.verification.session import collect, recompute
+from dcnr.model.recipe.recipe import Optimizer, Recipe, Schedule
+from dcnr.protocol.session.events import CheckpointCommitted, Other, PNodeLost, RecoveryPhase, StepDone, Stopped
+from dcnr.protocol.session.record import Record
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import hosts
 

@@ -18,13 +18,13 @@ import pytest
 
 import dcnr
 from dcnr.client.blocking import Client
+from dcnr.compute.oracle import Trainer
 from dcnr.model.analysis import analyse
-from dcnr.oracle import Trainer
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.placement.problem import own_optimizers
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import Placed
-from dcnr.session.record import Record
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.events import Placed
+from dcnr.protocol.session.record import Record
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.waiting import until
 
 pytestmark = pytest.mark.trial

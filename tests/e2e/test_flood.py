@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 import dcnr
-from dcnr.runtime.forks import FORK_SERVERS, PNODE
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import Finished
+from dcnr.protocol.session.events import Finished
+from dcnr.runtime.local.forks import FORK_SERVERS, PNODE
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.flooding import JUNK_BYTES
 from tests.e2e.test_contributors import train
 from tests.waiting import until

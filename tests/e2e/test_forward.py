@@ -14,8 +14,8 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.errors import InvalidData
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import CheckpointCommitted, Finished, StepDone
+from dcnr.protocol.session.events import CheckpointCommitted, Finished, StepDone
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 pytestmark = pytest.mark.trial
 
@@ -108,7 +108,7 @@ def test_outputs_are_those_of_one_process_while_training_goes_on(tmp_path: Path)
 
 
 def run_recipe(run: Any) -> Any:
-    from dcnr.session.record import Record
+    from dcnr.protocol.session.record import Record
 
     return Record.from_bytes(run.files().record).recipe
 

@@ -11,11 +11,11 @@ from difflib import SequenceMatcher
 
 import pytest
 
-from tests.dashboard.browser import shows
 from tests.e2e import test_tutorials
 from tests.e2e.asking import wait_for_routes
 from tests.e2e.pages import Page
 from tests.e2e.test_tutorials import CLUB, REAL, TUTORIALS, all_reach_all
+from tests.gateway.dashboard.browser import shows
 from tests.sources import ROOT
 from tests.week.club import DOMAIN, FROM_CACHE, Club
 from tests.week.person import Person

@@ -13,18 +13,18 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.cli.verification.evidence_child import Rerun
+from dcnr.cli.verification.evidence_sum import recompute_sum
+from dcnr.cli.verification.session import collect, recompute
+from dcnr.cli.verification.session_child import NetworkRows
 from dcnr.client.blocking import Client, Run
-from dcnr.oracle import Trainer
-from dcnr.runtime.keys import verify
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import CheckpointCommitted, Evaluated
-from dcnr.session.record import Record
-from dcnr.session.release import WEIGHTS
-from dcnr.trust.evidence import from_file
-from dcnr.verification.evidence_child import Rerun
-from dcnr.verification.evidence_sum import recompute_sum
-from dcnr.verification.session import collect, recompute
-from dcnr.verification.session_child import NetworkRows
+from dcnr.community.trust.evidence import from_file
+from dcnr.compute.oracle import Trainer
+from dcnr.protocol.session.events import CheckpointCommitted, Evaluated
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import WEIGHTS
+from dcnr.runtime.driver.keys import verify
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_gpt2
 from tests.e2e.following import ENDLESS, Following, recorded
 from tests.e2e.processes import Processes, hosts, wait_for_nodes

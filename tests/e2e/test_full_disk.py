@@ -15,11 +15,11 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.errors import StoreFull
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import CheckpointCommitted, Finished, Placed, StepDone, StoreIsFull, Waiting
+from dcnr.protocol.session.events import CheckpointCommitted, Finished, Placed, StepDone, StoreIsFull, Waiting
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns, train
-from tests.metrics.scraping import free_address, scrape
+from tests.orchestrator.process.metrics.scraping import free_address, scrape
 from tests.waiting import until
 
 pytestmark = pytest.mark.trial

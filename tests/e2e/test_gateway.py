@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import dcnr
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 pytestmark = pytest.mark.trial
 

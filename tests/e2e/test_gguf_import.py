@@ -17,11 +17,11 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.hub import with_hub
 from dcnr.cli.main import app
-from dcnr.completions.sandboxes.chat_templates import ChatTemplates
-from dcnr.roles.text_models import TextModels
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.compute.completions.sandboxes.chat_templates import ChatTemplates
+from dcnr.gateway.text_models import TextModels
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import hub_server
-from tests.huggingface.gguf_files import add_to_ollama, exported, rewritten
+from tests.compute.formats.gguf_files import add_to_ollama, exported, rewritten
 
 pytestmark = pytest.mark.trial
 

@@ -10,8 +10,8 @@ import psutil
 import pytest
 
 import dcnr
+from dcnr.base.sizes import size
 from dcnr.devtools.bench import serve_load
-from dcnr.system.sizes import size
 from tests.random_gguf import LLAMA_8B, SMALL, write_random
 
 pytestmark = pytest.mark.plain_processes

@@ -7,10 +7,10 @@ import pytest
 import dcnr
 from dcnr.devtools.bench.finetune_quality import served_loss
 from dcnr.errors import UsageError
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
+from tests.compute.formats.gguf_files import exported
 from tests.e2e.processes import Processes
 from tests.e2e.test_base_precision import CHATS, command, precision_of
-from tests.huggingface.gguf_files import exported
 from tests.waiting import until
 
 OPTIONS = {"steps": 4, "batch_size": 16, "optimizer": dcnr.AdamW(lr=1e-3), "schedule": dcnr.Constant()}

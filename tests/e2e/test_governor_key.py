@@ -8,8 +8,8 @@ import pytest
 from typer.testing import CliRunner
 
 from dcnr.cli.main import app
-from dcnr.roles import governor_key
-from dcnr.roles.state import client_key
+from dcnr.orchestrator.process import governor_key
+from dcnr.runtime.process.state import client_key
 from tests.e2e.processes import Processes
 from tests.e2e.test_standby_commands import Club, processes, run
 from tests.waiting import until

@@ -18,9 +18,9 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import PNodeLost
-from dcnr.verification.session import collect, recompute
+from dcnr.cli.verification.session import collect, recompute
+from dcnr.protocol.session.events import PNodeLost
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import hosts
 

@@ -9,22 +9,22 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
+from dcnr.base.limits import LIMITS
 from dcnr.cli.main import app
 from dcnr.client.inference import Answers
-from dcnr.config import LIMITS
-from dcnr.gpu_serving.admission import RACE_VARIABLE
-from dcnr.huggingface import read_pretrained
+from dcnr.compute.formats import read_pretrained
+from dcnr.compute.llama_cpp.admission import RACE_VARIABLE
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.weight_formats import GGUF_COPY
 from dcnr.protocol import messages as m
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_qwen3
+from tests.compute.llama_cpp.devices import decoder_processes, use_lavapipe, use_llama_cpp
 from tests.e2e.test_pointer import SEARCHED, ask, gateway
 from tests.e2e.test_shared_base import mapping
 from tests.e2e.test_trusted_documents import add_document
-from tests.gpu_serving.devices import decoder_processes, use_lavapipe, use_llama_cpp
 from tests.waiting import until
 from tests.without_torch import light_python
 
@@ -95,7 +95,7 @@ async def explained(local, subject):
 
 async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkeypatch):
     use_lavapipe(monkeypatch)
-    monkeypatch.setattr("dcnr.answers.library._PATIENCE_S", 60)
+    monkeypatch.setattr("dcnr.gateway.answers.library._PATIENCE_S", 60)
     needs = memory(rewritten(analyse(model.definition), SERVING), "int8", LIMITS)
     with Network(tmp_path / "network", 1, 1, gpu=True, memory_bytes=2 * needs.fixed + needs.least) as local:
         async with dcnr.AsyncClient(local.address) as net, net.answers("current") as current:

@@ -10,10 +10,10 @@ import pytest
 
 import dcnr
 from dcnr.cli.nodes import group_of
-from dcnr.runtime.supervisor import Child, LocalNetwork
-from dcnr.session.events import Other
-from dcnr.session.log import Entry, Kind
-from dcnr.verification.session import collect, recompute
+from dcnr.cli.verification.session import collect, recompute
+from dcnr.protocol.session.events import Other
+from dcnr.protocol.session.log import Entry, Kind
+from dcnr.runtime.local.supervisor import Child, LocalNetwork
 from tests.e2e.following import ENDLESS, Following
 from tests.waiting import until
 

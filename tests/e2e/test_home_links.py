@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 import dcnr
-from dcnr.verification.session import collect, recompute
+from dcnr.cli.verification.session import collect, recompute
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.waiting import until
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import dcnr
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import Following
 from tests.e2e.test_contributors import train
 from tests.e2e.test_inference import MODEL, tokens

@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from dcnr.cli.gateway import Exposure, offers
 from dcnr.cli.main import app
 from dcnr.errors import UsageError
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.gateway.proxies import write_certificate
 
 pytestmark = pytest.mark.trial

@@ -17,9 +17,9 @@ from dataclasses import replace
 import pytest
 
 import dcnr
+from dcnr.base.platform.children import command
 from dcnr.devtools.bench.serve_load import model
 from dcnr.errors import DCNRError
-from dcnr.platform.children import command
 from tests.e2e.club import note
 from tests.e2e.following import ENDLESS
 from tests.e2e.forked_command import CLI

@@ -11,19 +11,19 @@ from typing import Any, NamedTuple
 import pytest
 
 import dcnr
+from dcnr.base.limits import LIMITS
 from dcnr.client.blocking import Client, Run
 from dcnr.client.inference import Answers
-from dcnr.config import LIMITS
-from dcnr.data.text import byte_tokenizer
-from dcnr.inference.chat.output import OutputFormat
-from dcnr.inference.constraints.grammar import grammar_of
+from dcnr.compute.datasets.text import byte_tokenizer
+from dcnr.compute.inference.chat.output import OutputFormat
+from dcnr.compute.inference.constraints.grammar import grammar_of
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.positions import with_context
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.protocol.messages import Constraint, Sampling, TokenLogprobs
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import StepDone
+from dcnr.protocol.session.events import StepDone
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.test_releases import Half
 
 pytestmark = pytest.mark.trial

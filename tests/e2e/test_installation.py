@@ -18,8 +18,8 @@ from zipfile import ZipFile
 
 import pytest
 
-from dcnr.roles.client import connect
-from dcnr.system.home_lock import lock_home
+from dcnr.client.wiring import connect
+from dcnr.runtime.home.home_lock import lock_home
 from tests.sources import ROOT, SRC
 from tests.waiting import until
 
@@ -278,7 +278,7 @@ def test_a_volunteer_installs_computes_upgrades_and_uninstalls(tmp_path: Path, w
                 unloadable = broken(wheel, tmp_path, "dcnr/__init__.py", "raise ImportError")
                 assert "previous version is still installed" in home.run(f"sh install {unloadable} 2>&1", code=1)
                 assert home.service() == running
-                crashing = broken(wheel, tmp_path, "dcnr/roles/pnode.py", "_capabilities = None")
+                crashing = broken(wheel, tmp_path, "dcnr/pnode/process/main.py", "_capabilities = None")
                 assert "previous version is installed again" in home.run(f"sh install {crashing} 2>&1", code=1)
                 assert home.service()["running"]
             assert {*root.iterdir()} == {first, second, root / "current"}

@@ -16,14 +16,14 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.cli.planning.candidates import usable
 from dcnr.client.blocking import Client, Run
 from dcnr.model.int8_memory import WORKER_BYTES
-from dcnr.planning.candidates import usable
-from dcnr.roles import kernel_process
-from dcnr.runtime import process_worker
-from dcnr.runtime.supervisor import Child
-from dcnr.session.events import Evaluated, StepDone
-from dcnr.training.recipe import LORA_INT8
+from dcnr.model.recipe.recipe import LORA_INT8
+from dcnr.pnode.process import kernel_process
+from dcnr.protocol.session.events import Evaluated, StepDone
+from dcnr.runtime.driver import process_worker
+from dcnr.runtime.local.supervisor import Child
 from tests.children import children_running
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import Processes, wait_for_nodes
@@ -79,7 +79,7 @@ def files_mapped_by_children(pnode: Child, program: str) -> list[str]:
 
 def assert_a_request_pauses(worker: psutil.Process, client: Client, pnode: Child) -> None:
     """Keeps a request open, by stopping the replica's process, until the training worker has stopped too."""
-    (serving,), base = children_running("dcnr.roles.serving", pnode.pid), client.add_release(BASE).release.name
+    (serving,), base = children_running("dcnr.pnode.process.serving", pnode.pid), client.add_release(BASE).release.name
     with ThreadPoolExecutor(1) as pool:
         serving.suspend()
         try:
@@ -130,7 +130,7 @@ def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_
         following = Following(run)
         following.until(Evaluated)
         (packed,) = pnode.home.rglob("*.packed")
-        for program in ("dcnr.roles.serving", process_worker.PROGRAM):
+        for program in ("dcnr.pnode.process.serving", process_worker.PROGRAM):
             files = files_mapped_by_children(pnode, program)
             assert str(packed) in files
             assert not [file for file in files if "libtorch" in file]
@@ -161,7 +161,7 @@ def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_
         for name in ("first", "second", second.id):
             assert list(client.generate(name, "1 x", max_tokens=4))
         assert [file.stat().st_ino for file in pnode.home.rglob("*.packed")] == [inode]
-        assert len(children_running("dcnr.roles.serving", pnode.pid)) == 1
+        assert len(children_running("dcnr.pnode.process.serving", pnode.pid)) == 1
 
 
 @pytest.mark.plain_processes

@@ -8,7 +8,7 @@ import psutil
 import pytest
 
 import dcnr
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.devtools.bench.serve_load import model
 from dcnr.model.analysis import analyse
 from tests.e2e.test_int8_base import start_orchestrator

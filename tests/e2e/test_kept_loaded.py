@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import dcnr
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.test_inference import MODEL
 from tests.e2e.test_releases import Half
 from tests.waiting import until

@@ -13,9 +13,9 @@ import pytest
 import dcnr
 from dcnr.client.blocking import Client, Run
 from dcnr.ids import LogIndex, SessionId
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import StepDone
-from dcnr.session.log import Entry, log_key
+from dcnr.protocol.session.events import StepDone
+from dcnr.protocol.session.log import Entry, log_key
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import hosts, wait_for_nodes
 from tests.e2e.test_exact import assert_equals_oracle, small_gpt, text_like_columns

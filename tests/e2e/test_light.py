@@ -14,16 +14,16 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
+from dcnr.base.limits import LIMITS
 from dcnr.cli.main import app
-from dcnr.config import LIMITS
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.int8_memory import WORKER_BYTES
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.protocol.registration import NO_TORCH
-from dcnr.runtime.supervisor import Child, LocalNetwork
-from dcnr.session.events import Waiting
+from dcnr.protocol.messages.registration import NO_TORCH
+from dcnr.protocol.session.events import Waiting
+from dcnr.runtime.local.supervisor import Child, LocalNetwork
 from tests import small_qwen3
 from tests.e2e.following import WORK_FOR_ALL, Following
 from tests.e2e.processes import Processes, wait_for_nodes
@@ -283,7 +283,7 @@ def test_the_library_names_the_command_that_adds_torch(processes: Processes) -> 
 import dcnr, numpy, pytest
 from dcnr.errors import Unavailable
 from dcnr.oracle import Trainer
-from dcnr.training.recipe import Recipe
+from dcnr.model.recipe.recipe import Recipe
 model, data = dcnr.templates.mlp(4, [4], 4), dict.fromkeys("xy", numpy.ones((20, 4), "float32"))
 with dcnr.local(pnodes=1) as net:
     for call in (

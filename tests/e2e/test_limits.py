@@ -11,7 +11,7 @@ from functools import partial
 import psutil
 import pytest
 
-from dcnr.session.events import ExactnessLost
+from dcnr.protocol.session.events import ExactnessLost
 from tests.e2e.following import Following
 from tests.e2e.test_contributors import weights
 from tests.e2e.test_misbehaving import processes

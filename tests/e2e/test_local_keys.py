@@ -9,10 +9,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from dcnr.runtime.keys import open_key
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.system.charter_files import seal, to_file
-from dcnr.trust.charter import Charter
+from dcnr.community.trust.charter import Charter
+from dcnr.runtime.driver.keys import open_key
+from dcnr.runtime.home.charter_files import seal, to_file
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.forked_command import start_command
 from tests.gateway.proxies import BARE, free_port, nginx
 from tests.waiting import until

@@ -10,12 +10,12 @@ import time
 import pytest
 
 import dcnr
-from dcnr.huggingface import read_pretrained
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.compute.formats import read_pretrained
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import reciting_model
-from tests.dashboard.browser import browser, shows
 from tests.e2e.test_members_day import run
 from tests.e2e.test_people import press, visit
+from tests.gateway.dashboard.browser import browser, shows
 
 pytestmark = pytest.mark.trial(long=True)
 

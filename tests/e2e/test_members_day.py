@@ -15,11 +15,11 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.huggingface import read_pretrained
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.compute.formats import read_pretrained
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import other_base, reciting_model
-from tests.dashboard.browser import browser, shows
 from tests.e2e.test_people import call, fits, press, visit
+from tests.gateway.dashboard.browser import browser, shows
 
 CONTEXT = 1024
 """Context length of the old model, for which each byte of a question is a token."""

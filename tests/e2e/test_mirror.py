@@ -10,10 +10,10 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.cli.verification.session import collect, recompute
+from dcnr.community.membership.invite import Invite
 from dcnr.errors import Unavailable
-from dcnr.membership.invite import Invite
-from dcnr.session.events import CheckpointCommitted
-from dcnr.verification.session import collect, recompute
+from dcnr.protocol.session.events import CheckpointCommitted
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_misbehaving import processes

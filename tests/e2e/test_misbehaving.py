@@ -13,10 +13,10 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.community.membership.invite import Invite
+from dcnr.compute.oracle import Trainer
 from dcnr.errors import Unavailable
-from dcnr.membership.invite import Invite
-from dcnr.oracle import Trainer
-from dcnr.session.record import Record
+from dcnr.protocol.session.record import Record
 from tests.e2e.following import recorded
 from tests.e2e.processes import Processes, wait_for_nodes
 

@@ -15,9 +15,9 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.devtools.bench.dates import examples
-from dcnr.runtime.forks import OFFER_PORTABLE
-from dcnr.session.events import CheckpointCommitted, ExactnessLost
-from tests.compute.test_environment import portable_machine
+from dcnr.protocol.session.events import CheckpointCommitted, ExactnessLost
+from dcnr.runtime.local.forks import OFFER_PORTABLE
+from tests.compute.training.test_environment import portable_machine
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_contributors import weights

@@ -16,9 +16,9 @@ from typer.testing import CliRunner, Result
 import dcnr
 from dcnr.cli.main import app
 from dcnr.client.dashboard.runs import WatchedRun
-from dcnr.huggingface import read_pretrained
-from dcnr.membership.names import Names
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.community.membership.names import Names
+from dcnr.compute.formats import read_pretrained
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import hub_server, small_gpt2
 from tests.hub_server import Hub
 

@@ -11,15 +11,15 @@ import numpy as np
 import pytest
 
 import dcnr
+from dcnr.client.wiring import connect_async
+from dcnr.community.membership.invite import Invite
 from dcnr.documents.content.passages import DocumentText, Passage
-from dcnr.membership.invite import Invite
 from dcnr.protocol import messages as m
-from dcnr.roles.client import connect_async
-from dcnr.runtime.supervisor import LocalNetwork
-from tests.dashboard.browser import browser, shows
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.processes import Processes
 from tests.e2e.test_people import call, fits, press, run, texts_in, visit  # noqa: F401
 from tests.e2e.test_standby_pages import Standby
+from tests.gateway.dashboard.browser import browser, shows
 from tests.waiting import until
 
 pytestmark = pytest.mark.trial

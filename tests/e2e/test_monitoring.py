@@ -14,11 +14,11 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import CheckpointCommitted, Evaluated, Placed, Replaying, StepDone
+from dcnr.protocol.session.events import CheckpointCommitted, Evaluated, Placed, Replaying, StepDone
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import ENDLESS, Following, recorded
 from tests.e2e.processes import hosts
-from tests.metrics.scraping import EXAMPLES, free_address, get, program, promtool, scrape
+from tests.orchestrator.process.metrics.scraping import EXAMPLES, free_address, get, program, promtool, scrape
 from tests.waiting import until
 
 pytestmark = pytest.mark.trial

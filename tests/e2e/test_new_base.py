@@ -18,12 +18,12 @@ from dcnr.cli.main import app
 from dcnr.client import community_data
 from dcnr.client.blocking import Client, Run
 from dcnr.client.chat_examples import examples_in
+from dcnr.client.wiring import connect_async
+from dcnr.compute.formats import read_pretrained
 from dcnr.documents.content.passages import DocumentText, Passage, with_passages
 from dcnr.errors import NoCapacity
-from dcnr.huggingface import read_pretrained
-from dcnr.roles.client import connect_async
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.training.dataset import Manifest
+from dcnr.model.recipe.dataset import Manifest
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import other_base, small_qwen3
 from tests.chats import talk
 from tests.waiting import until

@@ -8,9 +8,9 @@ import psutil
 import pytest
 
 import dcnr
-from dcnr.roles.state import client_key
-from dcnr.runtime.keys import open_key
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.driver.keys import open_key
+from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.process.state import client_key
 
 pytestmark = pytest.mark.trial
 

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 import dcnr
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.model.analysis import analyse
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.release import WEIGHTS
+from dcnr.protocol.session.release import WEIGHTS
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.test_releases import Half
 from tests.waiting import until
 

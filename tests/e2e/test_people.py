@@ -11,10 +11,10 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.huggingface import read_pretrained
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.compute.formats import read_pretrained
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_qwen3
-from tests.dashboard.browser import browser, overflowing_fonts, shows
+from tests.gateway.dashboard.browser import browser, overflowing_fonts, shows
 from tests.waiting import until
 
 ANSWER = "ok"

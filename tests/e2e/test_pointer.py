@@ -10,13 +10,13 @@ import pytest
 from tokenizers import Tokenizer
 
 import dcnr
+from dcnr.community.people.examples import RatedExample
+from dcnr.compute.formats import read_pretrained
 from dcnr.documents.content.passages import DocumentText, Passage
-from dcnr.huggingface import read_pretrained
-from dcnr.people.examples import RatedExample
+from dcnr.gateway.process import GatewayOptions, serve_gateway
+from dcnr.gateway.text_models import TextModel
 from dcnr.protocol import messages as m
-from dcnr.roles.gateway import GatewayOptions, serve_gateway
-from dcnr.roles.text_models import TextModel
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_qwen3
 from tests.gateway.member import user
 from tests.waiting import until
@@ -77,8 +77,8 @@ def pointed(monkeypatch):
 
 @pytest.mark.trial
 async def test_a_ready_replica_points_and_quotes_and_corrections_outlast_it(tmp_path, monkeypatch, pointed):
-    monkeypatch.setattr("dcnr.answers.library._PATIENCE_S", 60)
-    monkeypatch.setattr("dcnr.answers.plan._NONE_BIAS", 40.0)  # The weights are random.
+    monkeypatch.setattr("dcnr.gateway.answers.library._PATIENCE_S", 60)
+    monkeypatch.setattr("dcnr.gateway.answers.plan._NONE_BIAS", 40.0)  # The weights are random.
     monkeypatch.setattr(small_qwen3, "POSITIONS", 2048)
     with LocalNetwork(tmp_path / "network", 1, 1, community=True) as local:
         async with dcnr.AsyncClient(local.address) as net:
@@ -92,7 +92,7 @@ async def test_a_ready_replica_points_and_quotes_and_corrections_outlast_it(tmp_
                 await asyncio.to_thread(until, partial(is_pointing, first, asyncio.get_running_loop()))
                 session = await gateways.enter_async_context(gateway(local.address, tmp_path / "gateway"))
                 with_replica = await ask(session)
-                monkeypatch.setattr("dcnr.answers.plan._NONE_BIAS", -40.0)
+                monkeypatch.setattr("dcnr.gateway.answers.plan._NONE_BIAS", -40.0)
                 assert (await ask(session))["answer_type"] == "documents"
                 await correct(net, "Who is the coach?", "Cem is.")
                 local.kill(0)

@@ -19,16 +19,16 @@ import psutil
 import pytest
 
 import dcnr
+from dcnr.base.limits import LIMITS
+from dcnr.base.sizes import size
+from dcnr.cli.planning.inputs import PlannedData, PlannedModel
+from dcnr.cli.planning.suggestions import serving_forecast
+from dcnr.cli.planning.training import plan_training
 from dcnr.client.train_options import TrainOptions
-from dcnr.config import LIMITS
 from dcnr.errors import NoCapacity
 from dcnr.model.analysis import analyse
-from dcnr.planning.inputs import PlannedData, PlannedModel
-from dcnr.planning.suggestions import serving_forecast
-from dcnr.planning.training import plan_training
-from dcnr.session.release import WEIGHTS
-from dcnr.system.sizes import size
-from dcnr.training.defaults import DataSize
+from dcnr.model.recipe.defaults import DataSize
+from dcnr.protocol.session.release import WEIGHTS
 from tests.cli.test_suggest import pnodes as candidates
 from tests.e2e import pool_client as client
 from tests.e2e.machines import Machine

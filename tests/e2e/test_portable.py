@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 
 import dcnr
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import Finished, Placed, Waiting
-from dcnr.verification.session import collect, recompute
-from tests.compute.test_environment import portable_machine
+from dcnr.cli.verification.session import collect, recompute
+from dcnr.protocol.session.events import Finished, Placed, Waiting
+from dcnr.runtime.local.supervisor import LocalNetwork
+from tests.compute.training.test_environment import portable_machine
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_exact import small_gpt, text_like_columns
 from tests.e2e.test_misbehaving import ROOM, found_community, processes, trusted_invite

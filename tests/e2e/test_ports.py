@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from dcnr.system.ports import is_borrowed
+from dcnr.runtime.home.ports import is_borrowed
 from tests.e2e.processes import Processes
 from tests.waiting import until
 

@@ -9,17 +9,17 @@ import psutil
 import pytest
 
 import dcnr
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.base.sizes import size
+from dcnr.compute.formats.decoder import build
 from dcnr.devtools.bench import serve_load
-from dcnr.huggingface.decoder import build
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.system.sizes import size
+from dcnr.runtime.local.supervisor import LocalNetwork
+from tests.compute.formats.tiny_models import spec_of
 from tests.e2e.test_inference import as_long_as, failed_over, written
 from tests.e2e.test_releases import Half
-from tests.huggingface.tiny_models import spec_of
 from tests.random_gguf import SHAPES, write_random
 
 pytestmark = pytest.mark.plain_processes

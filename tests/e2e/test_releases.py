@@ -11,17 +11,17 @@ import numpy as np
 import pytest
 
 import dcnr
+from dcnr.cli.verification.session import collect, recompute
 from dcnr.ids import VNodeId
 from dcnr.model import state_format
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.rewrite import TRAINING, as_written, rewritten
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import PNodeLost
-from dcnr.session.record import Record
-from dcnr.session.release import WEIGHTS, release_in
-from dcnr.training.recipe import Recipe
-from dcnr.verification.session import collect, recompute
+from dcnr.protocol.session.events import PNodeLost
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import WEIGHTS, release_in
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import hosts
 

@@ -16,9 +16,9 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import StepDone, Suspended
-from tests.data.remote.web_server import WebServer, web_server
+from dcnr.protocol.session.events import StepDone, Suspended
+from dcnr.runtime.local.supervisor import LocalNetwork
+from tests.compute.datasets.remote.web_server import WebServer, web_server
 
 pytestmark = pytest.mark.trial
 

@@ -9,12 +9,12 @@ from contextlib import aclosing
 import pytest
 
 import dcnr
-from dcnr.data.text import byte_tokenizer
+from dcnr.compute.datasets.text import byte_tokenizer
 from dcnr.model.analysis import analyse
 from dcnr.model.positions import with_context
+from dcnr.pnode.workers.serving.processes import PROGRAM
 from dcnr.protocol.messages import Sampling
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.workers.serving.processes import PROGRAM
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.children import children_running
 from tests.e2e.following import Following
 from tests.e2e.test_mixed import command

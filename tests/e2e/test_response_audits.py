@@ -18,20 +18,20 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.client.connect import AsyncClient
-from dcnr.completions.request import CompletionParams
-from dcnr.data.text import byte_tokenizer
-from dcnr.inference.constraints import constraints_feature
+from dcnr.community.trust.readers import PUBLIC_DATA
+from dcnr.community.trust.responses import ResponseReceipt
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.compute.datasets.text import byte_tokenizer
+from dcnr.compute.inference.constraints import constraints_feature
 from dcnr.model.analysis import analyse
 from dcnr.model.positions import with_context
 from dcnr.protocol import messages as m
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.trust.readers import PUBLIC_DATA
-from dcnr.trust.responses import ResponseReceipt
+from dcnr.runtime.local.supervisor import LocalNetwork
+from tests.compute.formats.test_adapters import Q, adapter_folder
 from tests.e2e.forked_command import start_command
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_inference import MODEL, PROMPT
 from tests.e2e.test_releases import Half
-from tests.huggingface.test_adapters import Q, adapter_folder
 from tests.owners import make_members
 from tests.waiting import until
 

@@ -12,9 +12,9 @@ import shutil
 import pytest
 
 from dcnr.protocol import messages as m
-from dcnr.session.lineage import SUPERSEDED
-from dcnr.session.standby import QUEUE
-from dcnr.transport.grpc.client import OrchestratorClient
+from dcnr.protocol.session.lineage import SUPERSEDED
+from dcnr.protocol.session.standby import QUEUE
+from dcnr.runtime.transport.grpc.client import OrchestratorClient
 from tests.e2e import test_tutorials
 from tests.e2e.club import JOIN, Gateway, wait_for_nodes, wait_for_standbys
 from tests.waiting import until

@@ -13,7 +13,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from dcnr.cli.main import app
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 pytestmark = pytest.mark.trial
 

@@ -10,13 +10,13 @@ import pytest
 import torch
 
 import dcnr
-from dcnr.data.text import load_tokenizer
-from dcnr.oracle import Trainer
+from dcnr.compute.datasets.text import load_tokenizer
+from dcnr.compute.oracle import Trainer
+from dcnr.model.recipe.dataset import Manifest, tokenizer_key
 from dcnr.protocol.messages import RowsRef
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import CheckpointCommitted, Evaluated, StepDone
-from dcnr.session.record import Record
-from dcnr.training.dataset import Manifest, tokenizer_key
+from dcnr.protocol.session.events import CheckpointCommitted, Evaluated, StepDone
+from dcnr.protocol.session.record import Record
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 pytestmark = pytest.mark.trial
 

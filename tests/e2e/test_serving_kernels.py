@@ -5,19 +5,19 @@ import signal
 import pytest
 
 import dcnr
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.children import children_running
+from tests.compute.inference.test_equal_bits import KNOWN_ANSWERS
+from tests.compute.kernels.running import RUNNABLE
 from tests.e2e.test_inference import ENDLESS, LENGTH, as_long_as, failed_over, tokens, written
 from tests.e2e.test_releases import Half
-from tests.inference.test_equal_bits import KNOWN_ANSWERS
-from tests.kernels.running import RUNNABLE
 from tests.waiting import until
 
 pytestmark = [pytest.mark.trial, pytest.mark.plain_processes]
 
 
 def serving_process(pnode):
-    (process,) = children_running("dcnr.roles.serving", pnode.pid)
+    (process,) = children_running("dcnr.pnode.process.serving", pnode.pid)
     return process
 
 

@@ -10,18 +10,18 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.compute.formats import read_pretrained
 from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.errors import NotAdmitted, Unavailable, Unreachable
-from dcnr.huggingface import read_pretrained
 from dcnr.ids import sha256_of
 from dcnr.protocol import messages as m
-from dcnr.session.lineage import HANDED_OVER
+from dcnr.protocol.session.lineage import HANDED_OVER
 from tests import small_qwen3
 from tests.e2e import test_standby_commands
 from tests.e2e.test_releases import Half
 from tests.e2e.test_response_audits import SHORT
 from tests.e2e.test_standby_commands import Club, call, example, run, submissions
-from tests.metrics.scraping import free_address, get, scrape
+from tests.orchestrator.process.metrics.scraping import free_address, get, scrape
 from tests.waiting import until
 
 pytestmark = [pytest.mark.trial, pytest.mark.timeout(300)]

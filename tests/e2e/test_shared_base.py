@@ -10,22 +10,22 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
+from dcnr.base.limits import LIMITS
 from dcnr.cli.main import app
-from dcnr.config import LIMITS
-from dcnr.huggingface.adapter_config import SERVING_CONFIG
+from dcnr.community.trust.responses import ResponseReceipt
+from dcnr.compute.formats.adapter_config import SERVING_CONFIG
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.tensor_types import without_tensor_types
 from dcnr.model.weight_formats import PACKED
 from dcnr.protocol import messages as m
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.trust.responses import ResponseReceipt
+from dcnr.runtime.local.supervisor import LocalNetwork
+from tests.compute.formats.test_adapters import Q, adapter_folder
 from tests.e2e.test_inference import PROMPT, as_long_as, failed_over, tokens, written
 from tests.e2e.test_releases import Half
 from tests.e2e.test_response_audits import audited, own, signed
 from tests.gguf_releases import BASE, DEFINITION
-from tests.huggingface.test_adapters import Q, adapter_folder
 from tests.waiting import until
 
 NAMES = "base", "a", "b"

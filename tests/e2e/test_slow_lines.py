@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 import dcnr
-from dcnr.runtime import switch
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import PNodeLost, RecoveryPhase, StepDone
+from dcnr.protocol.session.events import PNodeLost, RecoveryPhase, StepDone
+from dcnr.runtime.local import switch
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns
 
 pytestmark = pytest.mark.trial

@@ -6,12 +6,12 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
+from dcnr.base.limits import LIMITS
 from dcnr.cli.main import app
-from dcnr.config import LIMITS
 from dcnr.model.analysis import analyse
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.system.home_cleanup import DISK_WARNING
+from dcnr.runtime.home.home_cleanup import DISK_WARNING
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.test_frozen import BASE, assert_bits_of_the_oracle, audits
 from tests.e2e.test_int8_base import start_orchestrator, start_pnode, train

@@ -15,20 +15,20 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.compute.state import VNodeState
+from dcnr.compute.formats import write_pretrained
+from dcnr.compute.training.state import VNodeState
 from dcnr.devtools.bench.dates import examples
-from dcnr.huggingface import write_pretrained
 from dcnr.model.analysis import analyse
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.record import Record
-from dcnr.training.rows import microbatch_rows
+from dcnr.model.recipe.rows import microbatch_rows
+from dcnr.protocol.session.record import Record
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import llama_cpp
+from tests.compute.formats.conftest import _imported, peft, transformers  # noqa: F401
+from tests.compute.formats.objects import tensors_of
+from tests.compute.llm.comparing import compare
+from tests.compute.qlora.microbatches import dequantized
 from tests.e2e.following import Following
 from tests.e2e.processes import hosts
-from tests.huggingface.conftest import _imported, peft, transformers  # noqa: F401
-from tests.huggingface.objects import tensors_of
-from tests.llm.comparing import compare
-from tests.qlora.microbatches import dequantized
 
 NAME = "HuggingFaceTB/SmolLM2-135M-Instruct"
 TRAINING = {"lora": dcnr.LoRA(), "steps": 20, "optimizer": dcnr.AdamW(lr=1e-3), "schedule": dcnr.Linear(warmup=2)}

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 import dcnr
-from dcnr.platform.cores import pinned_cores
+from dcnr.base.platform.cores import pinned_cores
 from dcnr.protocol import messages as m
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.processes import Processes
 from tests.e2e.test_inference import MODEL, PROMPT, SAMPLING
 from tests.e2e.test_releases import Half
@@ -25,9 +25,9 @@ pytestmark = pytest.mark.trial
 EAGER_ORCHESTRATOR = """
 import sys
 from pathlib import Path
-from dcnr.config import LIMITS
-from dcnr.membership.roster import Roster
-from dcnr.roles.orchestrator import run_orchestrator
+from dcnr.base.limits import LIMITS
+from dcnr.community.membership.roster import Roster
+from dcnr.orchestrator.process.main import run_orchestrator
 
 for name, value in {"split_gain": 0, "split_saving_s": -1e9, "split_after_s": 0, "rebalance_every_s": 2}.items():
     object.__setattr__(LIMITS, name, value)

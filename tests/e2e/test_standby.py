@@ -8,12 +8,12 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from tests.dashboard.browser import PATIENCE_MS, browser, shows
 from tests.e2e.asking import wait_for_a_step
 from tests.e2e.club import JOIN, UP, Club, newest_checkpoint, nodes, note, wait_for_nodes, wait_for_standbys
 from tests.e2e.following import ENDLESS
 from tests.e2e.namespaces import require_namespaces
 from tests.e2e.test_tutorials import QUESTION, World
+from tests.gateway.dashboard.browser import PATIENCE_MS, browser, shows
 from tests.waiting import until
 from tests.week.phone import ask, press, visit
 

@@ -9,26 +9,26 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
+from dcnr.cli.charter_drafts import signed_draft
 from dcnr.cli.identity import open_identity
 from dcnr.cli.main import app
+from dcnr.community.membership.community import COMMUNITY, recall, remembered
+from dcnr.community.membership.invite import parse_invite
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.trust.takeover import takeover_charter
+from dcnr.compute.formats import read_pretrained
 from dcnr.errors import NotAdmitted, Unreachable
-from dcnr.huggingface import read_pretrained
-from dcnr.membership.community import COMMUNITY, recall, remembered
-from dcnr.membership.invite import parse_invite
-from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
-from dcnr.roles.joining import open_community
-from dcnr.session.lineage import SUPERSEDED
-from dcnr.system.charter_drafts import signed_draft
-from dcnr.system.ports import is_free
-from dcnr.transport.grpc.client import OrchestratorClient
-from dcnr.trust.takeover import takeover_charter
+from dcnr.protocol.session.lineage import SUPERSEDED
+from dcnr.runtime.home.ports import is_free
+from dcnr.runtime.process.joining import open_community
+from dcnr.runtime.transport.grpc.client import OrchestratorClient
 from tests import small_qwen3
 from tests.e2e.processes import Processes
 from tests.e2e.test_inference import PROMPT
 from tests.e2e.test_releases import Half
 from tests.e2e.test_response_audits import SHORT, audited, signed
-from tests.metrics.scraping import free_address, get, scrape
+from tests.orchestrator.process.metrics.scraping import free_address, get, scrape
 from tests.waiting import until
 
 LIMITS = "--disk", "20G", "--up", "600K", "--down", "600K"

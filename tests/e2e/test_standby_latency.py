@@ -17,8 +17,8 @@ from dcnr.cli.connection import find_network
 from dcnr.devtools.bench.people import fill
 from dcnr.errors import Unavailable
 from dcnr.protocol import messages as m
-from dcnr.roles.state import copy_home
-from dcnr.system.home_lock import user_of
+from dcnr.runtime.home.home_lock import user_of
+from dcnr.runtime.process.state import copy_home
 from tests.e2e import test_tutorials
 from tests.e2e.club import JOIN, note
 from tests.e2e.test_standby_commands import example

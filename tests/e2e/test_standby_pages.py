@@ -11,14 +11,14 @@ from pathlib import Path
 import pytest
 
 import dcnr
-from dcnr.huggingface import read_pretrained
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.compute.formats import read_pretrained
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_qwen3
-from tests.dashboard.browser import browser, shows
 from tests.e2e.processes import Processes
 from tests.e2e.test_monitoring import prometheus, train
 from tests.e2e.test_people import call, fits, press, run, visit  # noqa: F401
-from tests.metrics.scraping import EXAMPLES, free_address, get, promtool, scrape
+from tests.gateway.dashboard.browser import browser, shows
+from tests.orchestrator.process.metrics.scraping import EXAMPLES, free_address, get, promtool, scrape
 from tests.waiting import until
 
 WAITS = "for the main server"

@@ -10,8 +10,8 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.ids import LogIndex, SessionId
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.log import Entry, log_key
+from dcnr.protocol.session.log import Entry, log_key
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import wait_for_nodes
 

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import dcnr
-from dcnr.trust.bounds import FIRST_STEPS
+from dcnr.community.trust.bounds import FIRST_STEPS
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_misbehaving import ROOM, found_community, processes, trusted_invite
 

@@ -12,10 +12,10 @@ import numpy as np
 import pytest
 
 import dcnr
-from dcnr.oracle import Trainer
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import Finished, Waiting
-from dcnr.training.recipe import Recipe
+from dcnr.compute.oracle import Trainer
+from dcnr.model.recipe.recipe import Recipe
+from dcnr.protocol.session.events import Finished, Waiting
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_exact import text_like_columns, train
 

@@ -15,10 +15,10 @@ import dcnr
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client
 from dcnr.errors import InvalidData
+from dcnr.model.recipe.dataset import Manifest
 from dcnr.protocol.messages import SessionInfo
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.record import Record
-from dcnr.training.dataset import Manifest
+from dcnr.protocol.session.record import Record
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 pytestmark = pytest.mark.trial
 

@@ -9,11 +9,11 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.compute.formats import read_pretrained
 from dcnr.errors import Unavailable
-from dcnr.huggingface import read_pretrained
 from dcnr.protocol import messages as m
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.record import Record
+from dcnr.protocol.session.record import Record
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_qwen3
 from tests.e2e.test_people import call
 from tests.e2e.test_standby_pages import Standby

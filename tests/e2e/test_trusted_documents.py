@@ -10,9 +10,9 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.compute.formats import read_pretrained
 from dcnr.documents.content.passages import DocumentText, Passage
-from dcnr.huggingface import read_pretrained
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_qwen3
 from tests.owners import make_members
 from tests.waiting import until

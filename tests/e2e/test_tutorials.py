@@ -16,7 +16,7 @@ import pytest
 from huggingface_hub import constants, hf_hub_download
 
 from dcnr.cli.default_model import DEFAULT
-from dcnr.planning.recommended import FOR_COMMUNITIES
+from dcnr.cli.planning.recommended import FOR_COMMUNITIES
 from tests import hub_server, small_qwen3
 from tests.e2e.asking import ask_every_replica, keep_loaded, wait_for_a_step, wait_for_routes
 from tests.e2e.club import Gateway

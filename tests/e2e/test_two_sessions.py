@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 import dcnr
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import Finished, Placed, Waiting
+from dcnr.protocol.session.events import Finished, Placed, Waiting
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns, train

@@ -11,7 +11,7 @@ from statistics import median
 
 import pytest
 
-from dcnr.session.release import WEIGHTS
+from dcnr.protocol.session.release import WEIGHTS
 from tests.e2e.club import HTTP, Gateway, wait_for_nodes
 from tests.e2e.machines import Machine
 from tests.e2e.namespaces import Internet, require_namespaces

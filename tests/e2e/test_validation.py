@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 import dcnr
-from dcnr.completions.request import CompletionParams
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.compute.formats import read_pretrained
 from dcnr.errors import NoCapacity, Unavailable
-from dcnr.huggingface import read_pretrained
+from dcnr.gateway.text_models import UncachedGenerator
 from dcnr.protocol import messages as m
-from dcnr.roles.text_models import UncachedGenerator
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_qwen3
 from tests.waiting import until
 

@@ -10,16 +10,16 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.community.membership.invite import Invite
+from dcnr.compute.formats import read_pretrained
 from dcnr.errors import CorruptObject, Refused, Unreachable
-from dcnr.huggingface import read_pretrained
-from dcnr.membership.invite import Invite
+from dcnr.model.recipe.dataset import Manifest, shard_key
 from dcnr.protocol import messages as m
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.log import object_key
-from dcnr.session.record import Record
-from dcnr.session.release import weights_key
-from dcnr.system.home import community_of
-from dcnr.training.dataset import Manifest, shard_key
+from dcnr.protocol.session.log import object_key
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import weights_key
+from dcnr.runtime.home.home import community_of
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import small_qwen3
 from tests.e2e.test_erasure import files_with
 from tests.e2e.test_trusted_documents import add_document

@@ -7,11 +7,11 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.cli.verification.session import collect, recompute
+from dcnr.community.membership.names import Names
 from dcnr.errors import Refused, UsageError
-from dcnr.membership.names import Names
 from dcnr.protocol import messages as m
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.verification.session import collect, recompute
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.e2e.following import Following
 from tests.e2e.test_contributors import train
 from tests.e2e.test_frozen import audits

@@ -15,9 +15,9 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
+from dcnr.base.platform.durable import portable_name
 from dcnr.cli.main import app
 from dcnr.model.int8_base import INT8_CLASS
-from dcnr.platform.durable import portable_name
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.test_frozen import assert_bits_of_the_oracle, audits
 from tests.e2e.test_inference import ENDLESS as TALKER

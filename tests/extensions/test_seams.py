@@ -10,30 +10,30 @@ import pytest
 import torch
 from safetensors.numpy import save_file
 
-import dcnr.inference.layers
-import dcnr.kernels.formats
-from dcnr.compute import portable
-from dcnr.compute.library_probes import library_results
-from dcnr.compute.node_probes import probe_digest
-from dcnr.config import LIMITS
+import dcnr.compute.inference.layers
+import dcnr.compute.kernels.formats
+from dcnr.base.limits import LIMITS
+from dcnr.compute.inference.engine import Engine
+from dcnr.compute.inference.layers import kernel_family
+from dcnr.compute.inference.model_runner import load
+from dcnr.compute.inference.serving_class import find_backend
+from dcnr.compute.oracle import Trainer
+from dcnr.compute.training import portable
+from dcnr.compute.training.library_probes import library_results
+from dcnr.compute.training.node_probes import probe_digest
 from dcnr.errors import ComputeError
-from dcnr.inference.engine import Engine
-from dcnr.inference.layers import kernel_family
-from dcnr.inference.model_runner import load
-from dcnr.inference.serving_class import find_backend
 from dcnr.model import compatibility, types
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.inference_memory import CacheCost, cache_cost
 from dcnr.model.kv_cache_support import serving_bytes
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.released import RELEASED
 from dcnr.model.templates import llama
 from dcnr.model.weight_formats import WEIGHT_FORMATS
-from dcnr.oracle import Trainer
 from dcnr.protocol.messages import Ask, Sampling
-from dcnr.training.recipe import Recipe
+from tests.compute.inference.texts import module_of, text_of, weights_of
 from tests.extensions.catalogue import ROW_MAJOR, RUNNING_SUM, SOFTSIGN
-from tests.inference.texts import module_of, text_of, weights_of
 
 HERE = Path(__file__).parent
 LLAMA = llama(layers=1, dim=32, heads=2, vocab=50, context=24).definition()
@@ -43,7 +43,7 @@ RELEASED_CLASSES = {"int8": "f4a903751bc3", "fp16": "c1d4f8ee5d71", "float32": "
 
 @pytest.fixture
 def later(monkeypatch):
-    for package in (dcnr.inference.layers, dcnr.kernels.formats):
+    for package in (dcnr.compute.inference.layers, dcnr.compute.kernels.formats):
         monkeypatch.setattr(package, "__path__", [*package.__path__, str(HERE / package.__name__.rpartition(".")[2])])
     monkeypatch.setitem(WEIGHT_FORMATS, ROW_MAJOR.name, ROW_MAJOR)
 
@@ -99,8 +99,8 @@ def test_a_kernel_family_changes_the_class_of_no_other_model(later, tmp_path):
 
 def test_a_family_that_fails_its_known_answer_test_affects_only_its_models(later, tmp_path, monkeypatch, caplog):
     wrong = replace(kernel_family("softsign"), known_answer="000000000000")
-    monkeypatch.setattr("dcnr.inference.layers.softsign.FAMILY", wrong)
-    monkeypatch.setattr("dcnr.inference.model_runner._load_torch", lambda backend: "this CPU")
+    monkeypatch.setattr("dcnr.compute.inference.layers.softsign.FAMILY", wrong)
+    monkeypatch.setattr("dcnr.compute.inference.model_runner._load_torch", lambda backend: "this CPU")
     with caplog.at_level(logging.WARNING):
         runner = served(model_with("softsign"), tmp_path)
     assert runner.decoder.backend.target is None

@@ -8,12 +8,12 @@ from pathlib import Path
 
 from safetensors.numpy import load
 
-from dcnr.completions.request import CompletionParams
-from dcnr.huggingface import read_pretrained
-from dcnr.inference.decoder import Decoder
-from dcnr.inference.sampler import TokenQuery, process_logits
-from dcnr.inference_types import LENGTH, STOP
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.compute.formats import read_pretrained
+from dcnr.compute.inference.decoder import Decoder
+from dcnr.compute.inference.sampler import TokenQuery, process_logits
 from dcnr.model.analysis import analyse
+from dcnr.model.requests import LENGTH, STOP
 from dcnr.model.rewrite import SERVING, rewritten
 from tests.gateway.serving import Model, Piece, tokenizer
 

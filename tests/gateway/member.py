@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 
 from dcnr.protocol import messages as m
-from tests.answers.store import CLUB, Store
+from tests.gateway.answers.store import CLUB, Store
 from tests.gateway.serving import served
 from tests.gateway.test_people import ANA, KEYED, Orchestrator
 

@@ -2,13 +2,13 @@
 
 from dataclasses import dataclass, field, replace
 
-from dcnr.completions.ports import Prompt
-from dcnr.completions.sandboxes.rendering import render
+from dcnr.compute.completions.ports import Prompt
+from dcnr.compute.completions.sandboxes.rendering import render
+from dcnr.compute.inference.chat.conversation import template_inputs
+from dcnr.compute.inference.chat.tools import with_template_ids
+from dcnr.compute.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
 from dcnr.errors import UsageError
-from dcnr.inference.chat.conversation import template_inputs
-from dcnr.inference.chat.tools import with_template_ids
-from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
-from dcnr.inference_types import Ask, Sampling
+from dcnr.model.requests import Ask, Sampling
 from tests.gateway.serving import Model
 from tests.tool_templates import HERMES
 

@@ -18,23 +18,23 @@ import aiohttp
 import tokenizers
 import uvicorn.server
 
-from dcnr.answers.library import Library
-from dcnr.answers.ports import ServingState
-from dcnr.completions.ports import Prompt
-from dcnr.completions.request import CompletionParams
-from dcnr.config import Limits
-from dcnr.data.chat.uploads import read_upload
-from dcnr.data.documents import reader
-from dcnr.data.text import byte_tokenizer, load_tokenizer
+from dcnr.base.limits import Limits
+from dcnr.client.example_uploads import read_upload
+from dcnr.community.trust.readers import TRUSTED_DATA, Privacy
+from dcnr.compute.completions.ports import Prompt
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.compute.datasets.text import byte_tokenizer, load_tokenizer
+from dcnr.compute.inference.chat.templates import PLAIN_STOPS
+from dcnr.documents.readers import reader
 from dcnr.errors import UnknownName
+from dcnr.gateway.answers.library import Library
+from dcnr.gateway.answers.ports import ServingState
 from dcnr.gateway.application import application
 from dcnr.gateway.middleware import Access
 from dcnr.gateway.personal_models import People
 from dcnr.gateway.ports import Listed
-from dcnr.inference.chat.templates import PLAIN_STOPS
-from dcnr.inference_types import LENGTH, STOP, Answered, TokenLogprobs
-from dcnr.roles.web import server_of
-from dcnr.trust.readers import TRUSTED_DATA, Privacy
+from dcnr.gateway.web_server import server_of
+from dcnr.model.requests import LENGTH, STOP, Answered, TokenLogprobs
 from tests.tool_templates import call_format
 
 BEGIN, END = "<|begin|>", "<|end|>"

@@ -9,11 +9,11 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.errors import NoCapacity
 from dcnr.gateway.admission import Admission
 from dcnr.gateway.personal_keys import Caller
-from dcnr.roles.web import tls_context
+from dcnr.gateway.web_server import tls_context
 from tests.gateway.proxies import write_certificate
 from tests.gateway.serving import Model, served
 from tests.gateway.test_entrance import connect, read

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.answers.corrections.lookup import Correction, Corrections
 from dcnr.documents.content.passages import Passage
-from tests.answers.store import CLUB
+from dcnr.gateway.answers.corrections.lookup import Correction, Corrections
+from tests.gateway.answers.store import CLUB
 from tests.gateway.member import QUESTION, ask, events, member, user
 from tests.gateway.serving import Model
 

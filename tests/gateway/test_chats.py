@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.errors import NoCapacity, Unavailable
-from dcnr.inference_types import Sampling
+from dcnr.model.requests import Sampling
 from tests.gateway.serving import Model, asked, events, post
 
 PATH = "/v1/chat/completions"

@@ -11,14 +11,14 @@ from urllib.parse import urlsplit
 import psutil
 import pytest
 
-from dcnr.config import LIMITS
-from dcnr.platform import machine
-from dcnr.roles.descriptors import within_descriptors
-from dcnr.roles.process import process_in
-from dcnr.roles.web import tls_context
+from dcnr.base.limits import LIMITS
+from dcnr.base.platform import machine
+from dcnr.gateway.web_server import tls_context
+from dcnr.runtime.process.descriptors import within_descriptors
+from dcnr.runtime.process.lifecycle import process_in
 from tests.gateway.proxies import write_certificate
 from tests.gateway.serving import Model, served
-from tests.transport.peers import Peer
+from tests.runtime.transport.peers import Peer
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def test_a_server_raises_its_limit(soft, hard, kernel, raised, monkeypatch, tmp_
 
     monkeypatch.setattr(resource, "getrlimit", limits.get)
     monkeypatch.setattr(resource, "setrlimit", set_limit)
-    monkeypatch.setattr("dcnr.system.logs.configure", lambda *arguments, **keywords: None)
+    monkeypatch.setattr("dcnr.runtime.home.logs.configure", lambda *arguments, **keywords: None)
     with process_in(tmp_path):
         assert limits[resource.RLIMIT_NOFILE] == (raised, hard)
         assert within_descriptors() == LIMITS

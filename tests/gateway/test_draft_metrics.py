@@ -2,7 +2,7 @@
 
 import pytest
 
-from dcnr.inference_types import LENGTH
+from dcnr.model.requests import LENGTH
 from tests.gateway.serving import Model, Piece
 from tests.gateway.test_people import gateway
 

@@ -8,9 +8,9 @@ from contextlib import ExitStack, closing
 import aiohttp
 import pytest
 
+from dcnr.base.limits import Limits
 from dcnr.cli.gateway import parse_origins
-from dcnr.completions.text_stream import TextChunk
-from dcnr.config import Limits
+from dcnr.compute.completions.text_stream import TextChunk
 from dcnr.errors import UsageError
 from dcnr.gateway.middleware import Access, RequestGuard
 from dcnr.gateway.monitoring import Metrics

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.people.directory import KEY_PREFIX, key_sha256
 from dcnr.errors import Unavailable
 from dcnr.gateway.middleware import Access
-from dcnr.people.directory import KEY_PREFIX, key_sha256
+from dcnr.gateway.web_server import tls_context
 from dcnr.protocol import messages as m
-from dcnr.roles.web import tls_context
 from tests.gateway.proxies import GUIDE, NAME, failover_recipe, free_port, write_certificate
 from tests.gateway.serving import Model, served
 from tests.gateway.test_https import CHAT, HELLO, PROXIES, client

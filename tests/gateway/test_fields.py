@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from dcnr.data.text.tokenizer import LONG_PROMPT_CHARACTERS, Tokenizer
+from dcnr.compute.datasets.text.tokenizer import LONG_PROMPT_CHARACTERS, Tokenizer
 from dcnr.gateway.unsupported import _NEUTRAL
 from tests.gateway.serving import Model, asked, events, post, tokenizer
 

@@ -8,10 +8,10 @@ from typing import Literal
 
 import pytest
 
+from tests.compute.formats.conftest import _imported
 from tests.gateway.scripted import Scripted, call
 from tests.gateway.serving import asked, events, post, served
 from tests.gateway.test_structured import CHAT, FLAT_TOOLS, HELLO, OSLO, RESPONSES, TWO_CALLS
-from tests.huggingface.conftest import _imported
 from tests.tool_templates import TOOLS
 
 # What other projects warn about is not ours.

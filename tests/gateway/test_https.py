@@ -9,9 +9,9 @@ import aiohttp
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.gateway.middleware import Access
-from dcnr.roles.web import tls_context
+from dcnr.gateway.web_server import tls_context
 from tests.gateway.proxies import caddy, free_port, nginx, recipe, write_certificate
 from tests.gateway.serving import Model, served
 

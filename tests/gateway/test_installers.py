@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from dcnr.community.membership.invite import Invite
 from dcnr.gateway import application, installers
-from dcnr.membership.invite import Invite
 from tests.gateway.serving import Model, served
 from tests.gateway.test_joining import Calls
 from tests.gateway.test_people import KEYED

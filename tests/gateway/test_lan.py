@@ -10,13 +10,13 @@ import aiohttp
 import pytest
 from cryptography import x509
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.errors import Unavailable
 from dcnr.gateway import plain_port
-from dcnr.roles.https import lan, own_authority
-from dcnr.roles.https.lan import LanHttps
-from dcnr.roles.metrics.endpoint import MetricsEndpoint
-from dcnr.roles.web import listening, with_https
+from dcnr.gateway.https import lan, own_authority
+from dcnr.gateway.https.lan import LanHttps
+from dcnr.gateway.metrics_endpoint import MetricsEndpoint
+from dcnr.gateway.web_server import listening, with_https
 from tests.gateway.serving import Model, served
 from tests.gateway.test_people import Watched
 from tests.gateway.test_siblings import EXPOSED, FIRST, two_servers

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from dcnr.roles.web import listening
+from dcnr.gateway.web_server import listening
 
 pytestmark = pytest.mark.portable
 

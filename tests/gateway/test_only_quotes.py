@@ -11,7 +11,7 @@ from markdown_it import MarkdownIt
 
 from dcnr.documents.content.quotation import without_quotation
 from dcnr.documents.language.detection import REPLIES
-from tests.answers.store import Store
+from tests.gateway.answers.store import Store
 from tests.gateway.member import ask, member, user
 from tests.gateway.serving import Model
 from tests.gateway.test_uploads import read
@@ -146,7 +146,7 @@ def check(reply):
 @pytest.mark.trial
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_a_default_answer_has_only_words_of_the_documents(seed, monkeypatch):
-    monkeypatch.setattr("dcnr.answers.library._PATIENCE_S", 60)
+    monkeypatch.setattr("dcnr.gateway.answers.library._PATIENCE_S", 60)
     writer, model = Writer(seed), Model(says="INVENTED", points="A", context=8000)
     async with member(model, writer.store(), {"person_requests_per_minute": 10**6}) as client:
         for _ in range(_QUESTIONS):

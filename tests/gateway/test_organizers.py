@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 import aiohttp
 
-from dcnr.people.directory import KEY_PREFIX
+from dcnr.community.people.directory import KEY_PREFIX
 from dcnr.protocol import messages as m
 from tests.gateway.serving import Model, post, served
 from tests.gateway.test_people import Watched

@@ -8,7 +8,7 @@ import pytest
 
 from dcnr.documents.content.passages import Passage
 from dcnr.documents.grounding.prompt import Excerpt, Setting, with_excerpts, with_setting
-from tests.answers.store import CLUB, Store
+from tests.gateway.answers.store import CLUB, Store
 from tests.gateway.member import QUESTION, Refused, ask, member, pair, read, user
 from tests.gateway.serving import Model, Network, served
 

@@ -10,17 +10,17 @@ from types import SimpleNamespace
 import aiohttp
 import pytest
 
-from dcnr.answers.ports import ServingState
-from dcnr.completions.ports import Prompt
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.people.directory import KEY_PREFIX, key_sha256
+from dcnr.compute.completions.ports import Prompt
 from dcnr.errors import Unreachable
+from dcnr.gateway.answers.ports import ServingState
 from dcnr.gateway.ballots import answer_pair
 from dcnr.gateway.fair_queue import FairQueue
 from dcnr.gateway.middleware import Access
 from dcnr.gateway.personal_keys import PersonalKeys
-from dcnr.people.directory import KEY_PREFIX, key_sha256
 from dcnr.protocol import messages as m
-from tests.answers.store import Store
+from tests.gateway.answers.store import Store
 from tests.gateway.serving import Model, Piece, served
 
 ANA, BEN = f"{KEY_PREFIX}ana", f"{KEY_PREFIX}ben"

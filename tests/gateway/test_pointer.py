@@ -9,16 +9,16 @@ from unittest.mock import AsyncMock
 import numpy as np
 import pytest
 
-from dcnr.answers.corrections.lookup import Correction, Corrections
-from dcnr.answers.library import Library
-from dcnr.answers.pointer import Pointer
-from dcnr.answers.ports import ServingState
+from dcnr.compute.inference.sampler import TokenQuery, penalized
 from dcnr.documents.content.passages import Passage
 from dcnr.errors import ComputeError, NotInThisVersion, Unavailable
+from dcnr.gateway.answers.corrections.lookup import Correction, Corrections
+from dcnr.gateway.answers.library import Library
+from dcnr.gateway.answers.pointer import Pointer
+from dcnr.gateway.answers.ports import ServingState
 from dcnr.gateway.queue_places import PAGE_HEADER
-from dcnr.inference.sampler import TokenQuery, penalized
-from dcnr.inference_types import LENGTH
-from tests.answers.store import CLUB, Store
+from dcnr.model.requests import LENGTH
+from tests.gateway.answers.store import CLUB, Store
 from tests.gateway.member import Refused, ask, events, member, read, user
 from tests.gateway.scripted import Scripted
 from tests.gateway.serving import Model, Piece
@@ -346,7 +346,7 @@ async def test_the_correction_of_a_similar_question_is_not_served_without_a_repl
 
 async def test_programs_and_explain_get_the_models_own_words_from_the_excerpts(monkeypatch):
     monkeypatch.setattr(Corrections, "find", AsyncMock(return_value=replace(SIMILAR, is_doubtful=False)))
-    monkeypatch.setattr("dcnr.completions.sandboxes.grammars.GrammarSandbox.check", AsyncMock())
+    monkeypatch.setattr("dcnr.compute.completions.sandboxes.grammars.GrammarSandbox.check", AsyncMock())
     async with member(model := reader()) as client:
         for fields in (
             {"tools": [{"type": "function", "function": {"name": "f"}}], "tool_choice": "none"},

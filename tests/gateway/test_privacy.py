@@ -5,12 +5,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from dcnr.answers.corrections.lookup import Correction, Corrections
+from dcnr.community.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, TRUSTED_DATA, Audience
 from dcnr.errors import Unavailable
+from dcnr.gateway.answers.corrections.lookup import Correction, Corrections
 from dcnr.protocol import messages as m
-from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, TRUSTED_DATA, Audience
-from tests.answers.store import Store
-from tests.dashboard.browser import browser, shows
+from tests.gateway.answers.store import Store
+from tests.gateway.dashboard.browser import browser, shows
 from tests.gateway.serving import Model, served
 from tests.gateway.test_people import ANA, CHAT, KEYED, Orchestrator, Watched, gateway
 

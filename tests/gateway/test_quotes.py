@@ -2,11 +2,11 @@
 
 import pytest
 
-from dcnr.answers.corrections.lookup import Correction, Corrections
+from dcnr.community.people.examples import RatedExample
 from dcnr.documents.content.quotation import read_quotation
 from dcnr.errors import InvalidData
-from dcnr.people.examples import RatedExample
-from tests.answers.store import Store
+from dcnr.gateway.answers.corrections.lookup import Correction, Corrections
+from tests.gateway.answers.store import Store
 from tests.gateway.member import ask, member, read, user
 from tests.gateway.serving import Model
 

@@ -8,9 +8,9 @@ import pytest
 from starlette.responses import JSONResponse
 
 import dcnr
+from dcnr.community.people.directory import KEY_PREFIX
 from dcnr.gateway import application, volunteer
 from dcnr.gateway.routes import ANYONE, Callers, Route
-from dcnr.people.directory import KEY_PREFIX
 from dcnr.protocol import messages as m
 from tests.gateway.test_organizers import FORMER, MEMBER, ORGANIZE, ORGANIZER, UNCONFIRMED, community, gateway
 from tests.gateway.test_siblings import SECOND, STRANGER
@@ -105,7 +105,7 @@ def test_only_its_owner_changes_a_volunteers_pnode():
 
 def test_every_application_that_has_private_routes_is_behind_the_guard():
     source = Path(dcnr.__file__).parent
-    for path in (*source.glob("gateway/*.py"), *source.glob("roles/**/*.py")):
+    for path in (*source.glob("gateway/**/*.py"), *source.glob("*/process/*.py")):
         text = path.read_text(encoding="utf-8")
         if "Starlette(" in text and "RequestGuard" not in text:
             assert not re.search(r"\b(Callers|MEMBERS|MODERATORS|PEOPLE)\b", text), path

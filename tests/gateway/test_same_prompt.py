@@ -5,19 +5,19 @@ import datetime
 from dataclasses import replace
 from unittest.mock import Mock, patch
 
-from dcnr.answers import prompts
 from dcnr.client.pointer_examples import pointer_examples
+from dcnr.community.people.examples import RatedExample
 from dcnr.documents.content.passages import Passage
-from dcnr.inference_types import LENGTH
-from dcnr.people.examples import RatedExample
+from dcnr.gateway.answers import prompts
+from dcnr.model.requests import LENGTH
 from dcnr.protocol import messages as m
-from tests.answers.store import Store
 from tests.chats import talk
 from tests.client.fake import FakeNetwork
 from tests.client.test_community_data import frozen
-from tests.data.test_chat_families import examples, model_with
-from tests.data.test_chat_targets import _without_sandbox  # noqa: F401 - A fixture.
+from tests.compute.datasets.test_chat_families import examples, model_with
+from tests.compute.datasets.test_chat_targets import _without_sandbox  # noqa: F401 - A fixture.
 from tests.family_templates import QWEN3_5
+from tests.gateway.answers.store import Store
 from tests.gateway.member import QUESTION, WithDocuments, ask, member, pair, read
 from tests.gateway.serving import Model, Piece
 from tests.orchestrator.test_editions import add, edition

@@ -5,18 +5,18 @@ from dataclasses import replace
 import aiohttp
 import pytest
 
+from dcnr.community.membership.identity import peer_of
+from dcnr.community.people.directory import Directory
 from dcnr.gateway.middleware import Access
 from dcnr.gateway.siblings import siblings_in, without_homes
-from dcnr.membership.identity import peer_of
-from dcnr.people.directory import Directory
 from dcnr.protocol import messages as m
-from dcnr.runtime.keys import PrivateKey
+from dcnr.runtime.driver.keys import PrivateKey
 from tests.gateway.serving import LOCAL, Model, served
 from tests.gateway.test_joining import Calls
 from tests.gateway.test_people import Watched
 from tests.orchestrator.test_join_links import EVE, club, link
 from tests.orchestrator.test_people import Orchestrator
-from tests.transport.community import CHARTER
+from tests.runtime.transport.community import CHARTER
 
 KEYS = (*CHARTER.orchestrators[:1], PrivateKey(bytes(range(32))).key.hex())
 TWO_SERVERS = replace(CHARTER, orchestrators=KEYS)

@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dcnr.completions.request import CompletionParams
-from dcnr.completions.text_stream import TextChunk, complete
-from dcnr.inference.chat.output import OutputFormat
-from dcnr.inference.chat.tools import CALL_FORMATS
-from dcnr.inference.detokenizer import StopStrings
-from dcnr.inference_types import Sampling
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.compute.completions.text_stream import TextChunk, complete
+from dcnr.compute.inference.chat.output import OutputFormat
+from dcnr.compute.inference.chat.tools import CALL_FORMATS
+from dcnr.compute.inference.detokenizer import StopStrings
+from dcnr.model.requests import Sampling
 from tests.gateway.scripted import call
 from tests.gateway.serving import BEGIN, END, Model
 

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from dcnr.answers.truncation import truncated
+from dcnr.gateway.answers.truncation import truncated
 from tests.gateway.scripted import Scripted
 from tests.gateway.serving import Model, asked, events, post
 

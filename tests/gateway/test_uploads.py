@@ -6,10 +6,10 @@ from contextlib import aclosing, asynccontextmanager
 import aiohttp
 import pytest
 
-from dcnr.answers.library import Library
-from dcnr.answers.revisions import revised_by
-from dcnr.data.documents.extraction import extract
 from dcnr.documents.content.passages import DocumentText
+from dcnr.documents.readers.extraction import extract
+from dcnr.gateway.answers.library import Library
+from dcnr.gateway.answers.revisions import revised_by
 from dcnr.protocol import messages as m
 from tests.gateway.serving import Model, served
 from tests.gateway.test_joining import Calls

@@ -9,15 +9,15 @@ from contextlib import contextmanager
 from unittest import mock
 
 import dcnr
-from dcnr.config import LIMITS
-from dcnr.huggingface import read_pretrained
-from dcnr.membership.invite import Invite, parse_invite
+from dcnr.base.limits import LIMITS
+from dcnr.community.membership.invite import Invite, parse_invite
+from dcnr.compute.formats import read_pretrained
 from dcnr.protocol import messages as m
-from dcnr.roles.joining import client_security
-from dcnr.session.log import object_key
-from dcnr.session.record import Record
-from dcnr.session.release import weights_key
-from dcnr.transport.grpc.codec import to_proto
+from dcnr.protocol.session.log import object_key
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import weights_key
+from dcnr.runtime.process.joining import client_security
+from dcnr.runtime.transport.grpc.codec import to_proto
 from tests import small_qwen3
 from tests.e2e.test_standby_commands import Club, call, lasting_address, run
 from tests.markers import sweeps, tap

@@ -11,9 +11,9 @@ import grpc
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.errors import DCNRError
-from dcnr.transport.grpc.generated import services_pb2
+from dcnr.runtime.transport.grpc.generated import services_pb2
 
 METHODS = [method for service in services_pb2.DESCRIPTOR.services_by_name.values() for method in service.methods]
 ENDLESS = {"FollowSession", "FollowReplicas"}

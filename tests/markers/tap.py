@@ -6,7 +6,7 @@ from types import FunctionType
 import grpc
 import grpc._common
 
-from dcnr.trust import readers
+from dcnr.community.trust import readers
 
 TAP = "PYTEST_TAP"
 """Environment variable with the file to which a process appends what it receives."""

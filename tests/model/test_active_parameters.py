@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 import dcnr
-from dcnr.config import LIMITS
-from dcnr.inference import model_runner
+from dcnr.base.limits import LIMITS
+from dcnr.cli.planning.suggestions import serving_forecast
+from dcnr.compute.inference import model_runner
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.inference.splitting import layout_of
-from dcnr.planning.suggestions import serving_forecast
 from tests.cli.test_suggest import pnodes
 from tests.orchestrator.test_replicas import Bench
 

@@ -17,7 +17,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.base.name_lists import ALIKE_LENGTH_MOST, COMPARED_MOST, NAMED_MOST
 from dcnr.errors import InvalidNetwork
 from dcnr.model import checks, templates
 from dcnr.model.analysis import analyse
@@ -27,7 +28,6 @@ from dcnr.model.io import yaml_file
 from dcnr.model.io.yaml_file import load_network
 from dcnr.model.network import Network
 from dcnr.model.types import PROBLEM_MOST
-from dcnr.name_lists import ALIKE_LENGTH_MOST, COMPARED_MOST, NAMED_MOST
 from tests.model.test_yaml_network import FILE
 
 EXAMPLE = (Path(__file__).parents[2] / "examples" / "gpt-demo.yaml").read_text()

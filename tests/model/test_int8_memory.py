@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.cli.planning.recommended import FOR_DOCUMENTS_CONFIG, unquantized
 from dcnr.model import inference_memory
 from dcnr.model.analysis import analyse
 from dcnr.model.int8_blocks import trained_bytes
@@ -12,10 +13,9 @@ from dcnr.model.int8_memory import SECOND_WORKER_BYTES, packed_bytes, recomputed
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.lora import INT8_BASE, LoRA
 from dcnr.model.memory import contributor_bytes, memory, training_passes
+from dcnr.model.recipe.defaults import DataSize, batches
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.templates import llama
-from dcnr.planning.recommended import FOR_DOCUMENTS_CONFIG, unquantized
-from dcnr.training.defaults import DataSize, batches
 
 TOKENS, DIM, HIDDEN = 100, 128, 512
 

@@ -32,7 +32,7 @@ import numpy as np
 import dcnr
 from dcnr.model.compatibility import catalogue_digest
 from dcnr.model.types import CATALOGUE
-from dcnr.training.recipe import Recipe
+from dcnr.model.recipe.recipe import Recipe
 
 g = dcnr.Graph("cubes")
 h = g.linear(g.cube(g.input("x", [4], "float32")), out_dim=2)
@@ -97,7 +97,7 @@ import sys
 from pathlib import Path
 import numpy as np
 import dcnr
-from dcnr.training.recipe import Recipe
+from dcnr.model.recipe.recipe import Recipe
 
 g = dcnr.load(Path(sys.argv[1]))
 x = np.random.default_rng(0).normal(size=(32, 4)).astype("float32")
@@ -158,7 +158,7 @@ def test_the_package_of_the_document_does_what_the_document_says(prelu: Path) ->
         ("json:no_such_thing", "has no attribute 'no_such_thing'"),
         ("no_such_module:X", "No module named 'no_such_module'"),
         ("dcnr.model.catalogue.norms:TYPES", "found the name 'layernorm' taken"),
-        ("dcnr.config:LIMITS", "expected a dcnr.model.node_type.NodeType"),
+        ("dcnr.base.limits:LIMITS", "expected a dcnr.model.node_type.NodeType"),
     ],
 )
 def test_an_entry_point_that_cannot_be_used_is_named(value: str, expected: str) -> None:

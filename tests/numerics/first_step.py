@@ -6,8 +6,8 @@ from dcnr.cli.processes.fork_server import load_pnode
 
 
 def main() -> None:
-    from dcnr.oracle import Trainer
-    from dcnr.training.recipe import AdamW, Recipe
+    from dcnr.compute.oracle import Trainer
+    from dcnr.model.recipe.recipe import AdamW, Recipe
     from tests.numerics.networks import gpt, token_rows
 
     before = set(sys.modules)

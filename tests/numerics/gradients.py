@@ -7,9 +7,9 @@ from typing import Any
 import numpy as np
 import safetensors.numpy
 
+from dcnr.compute.oracle import Trainer
 from dcnr.model.graph import Definition
-from dcnr.oracle import Trainer
-from dcnr.training.recipe import SGD, Recipe
+from dcnr.model.recipe.recipe import SGD, Recipe
 from tests.numerics.networks import Columns
 
 Gradients = dict[str, np.ndarray[Any, Any]]

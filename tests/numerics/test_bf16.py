@@ -6,10 +6,10 @@ import pytest
 import torch
 from torch.nn import functional
 
+from dcnr.compute.oracle import Trainer
 from dcnr.model.builder import Graph
-from dcnr.oracle import Trainer
-from dcnr.training.recipe import SGD, AdamW, Constant, Recipe
-from dcnr.training.rows import microbatch_rows
+from dcnr.model.recipe.recipe import SGD, AdamW, Constant, Recipe
+from dcnr.model.recipe.rows import microbatch_rows
 from tests.numerics.networks import gpt, mlp_rows, token_rows
 
 BATCH, MICROBATCHES = 8, 4

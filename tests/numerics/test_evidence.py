@@ -14,23 +14,23 @@ import pytest
 from typer.testing import CliRunner
 
 from dcnr.cli.main import app
-from dcnr.compute.numeric_class import measure
-from dcnr.compute.state import VNodeState
+from dcnr.cli.verification.evidence_child import Rerun
+from dcnr.community.membership.identity import peer_of, sign
+from dcnr.community.trust.evidence import Evidence, from_file, open_sealed, seal, to_file
+from dcnr.community.trust.receipts import RECEIPT, STORED, StepReceipt, StoredStateClaim
+from dcnr.compute.training.numeric_class import measure
+from dcnr.compute.training.state import VNodeState
 from dcnr.errors import CorruptObject, ProtocolError
 from dcnr.ids import AUDIT, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
-from dcnr.membership.identity import peer_of, sign
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
-from dcnr.protocol.frames import Direction
-from dcnr.runtime.keys import PrivateKey, verify
-from dcnr.session.log import Extension
-from dcnr.training.recipe import Recipe
-from dcnr.trust.evidence import Evidence, from_file, open_sealed, seal, to_file
-from dcnr.trust.receipts import RECEIPT, STORED, StepReceipt, StoredStateClaim
-from dcnr.verification.evidence_child import Rerun
+from dcnr.protocol.messages.frames import Direction
+from dcnr.protocol.session.log import Extension
+from dcnr.runtime.driver.keys import PrivateKey, verify
 from tests.records import RECORD as SMALL
 
 pytestmark = pytest.mark.trial

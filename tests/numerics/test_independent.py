@@ -10,10 +10,10 @@ import pytest
 import torch
 from torch import Tensor, nn
 
+from dcnr.compute.oracle import Trainer
 from dcnr.model.graph import ConfigValue
-from dcnr.oracle import Trainer
-from dcnr.training.recipe import SGD, Adam, AdamW, Constant, Cosine, Muon, Optimizer, Recipe
-from dcnr.training.rows import microbatch_rows
+from dcnr.model.recipe.recipe import SGD, Adam, AdamW, Constant, Cosine, Muon, Optimizer, Recipe
+from dcnr.model.recipe.rows import microbatch_rows
 from tests.numerics.gradients import Gradients, first_step
 from tests.numerics.networks import Columns, cuts, gpt, token_rows, with_config
 

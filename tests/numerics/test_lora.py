@@ -7,15 +7,15 @@ import pytest
 import torch
 
 import dcnr
-from dcnr.compute.segment_program import SegmentProgram
-from dcnr.compute.state import VNodeState, layout
-from dcnr.compute.whole_model import WholeModel
+from dcnr.compute.training.segment_program import SegmentProgram
+from dcnr.compute.training.state import VNodeState, layout
+from dcnr.compute.training.whole_model import WholeModel
 from dcnr.errors import InvalidNetwork, UsageError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import check_continued, implied_lora, lora_in
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.rewrite import TRAINING, for_serving, rewritten
-from dcnr.training.recipe import Recipe
 
 SIZES = {"layers": 2, "dim": 16, "heads": 2, "vocab": 32, "context": 12, "precision": "float64"}
 MODELS = {

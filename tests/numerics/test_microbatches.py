@@ -5,9 +5,9 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
+from dcnr.compute.oracle import Trainer
 from dcnr.model.graph import Definition
-from dcnr.oracle import Trainer
-from dcnr.training.recipe import SGD, Recipe
+from dcnr.model.recipe.recipe import SGD, Recipe
 from tests.numerics.gradients import first_step
 from tests.numerics.networks import Columns, gpt, mlp, mlp_rows, token_rows
 

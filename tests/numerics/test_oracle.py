@@ -9,12 +9,12 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from dcnr.compute.oracle import Trainer
 from dcnr.errors import ComputeError, InvalidData, UsageError
 from dcnr.ids import VNodeId
 from dcnr.model.builder import Graph
-from dcnr.oracle import Trainer
-from dcnr.runtime.forks import FORK_SERVERS, PNODE
-from dcnr.training.recipe import Adam, AdamW, Recipe
+from dcnr.model.recipe.recipe import Adam, AdamW, Recipe
+from dcnr.runtime.local.forks import FORK_SERVERS, PNODE
 from tests.numerics.networks import gpt, mlp, mlp_rows, token_rows
 
 RECIPE = Recipe(steps=10, batch_size=8, microbatches=2, optimizer=AdamW(lr=1e-2))

@@ -7,12 +7,12 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.compute.oracle import Trainer
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import ConfigValue, Definition
 from dcnr.model.network import Network
-from dcnr.oracle import Trainer
-from dcnr.training.recipe import SGD, WSD, Adam, AdamW, Cosine, Linear, Muon, Optimizer, Recipe
+from dcnr.model.recipe.recipe import SGD, WSD, Adam, AdamW, Cosine, Linear, Muon, Optimizer, Recipe
 from tests.numerics.networks import Columns, cuts, gpt, mlp, mlp_rows, token_rows, with_config
 
 pytestmark = pytest.mark.trial

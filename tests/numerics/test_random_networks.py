@@ -11,14 +11,14 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from dcnr.compute.oracle import Trainer
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph, Symbol
 from dcnr.model.graph import ConfigValue, Definition
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import Optimizer, Recipe
 from dcnr.model.types import CATALOGUE
-from dcnr.oracle import Trainer
-from dcnr.training.recipe import Optimizer, Recipe
 from tests.numerics.networks import with_config
 
 pytestmark = pytest.mark.trial

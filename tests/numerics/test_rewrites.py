@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 import torch
 
-from dcnr.compute.module import to_torch
-from dcnr.oracle import Trainer
-from dcnr.training.recipe import SGD, Adam, AdamW, Muon, Optimizer, Recipe
+from dcnr.compute.oracle import Trainer
+from dcnr.compute.training.module import to_torch
+from dcnr.model.recipe.recipe import SGD, Adam, AdamW, Muon, Optimizer, Recipe
 from tests.model.test_rewrite import graph
 from tests.numerics.networks import placements, token_rows
 

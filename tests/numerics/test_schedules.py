@@ -7,7 +7,7 @@ import pytest
 import torch
 from torch.optim import lr_scheduler
 
-from dcnr.training.recipe import SGD, WSD, Constant, Cosine, Linear, Recipe, Schedule
+from dcnr.model.recipe.recipe import SGD, WSD, Constant, Cosine, Linear, Recipe, Schedule
 
 pytestmark = pytest.mark.trial
 

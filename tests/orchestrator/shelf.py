@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from dcnr import machine
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.ids import Incarnation, PeerId
-from dcnr.machine import (
+from dcnr.orchestrator.orchestrator import OrchestratorMachine
+from dcnr.protocol import machine
+from dcnr.protocol.machine import (
     Effect,
     Emit,
     Event,
@@ -24,8 +25,7 @@ from dcnr.machine import (
     StoreTaken,
     Tick,
 )
-from dcnr.orchestrator.orchestrator import OrchestratorMachine
-from dcnr.session.lineage import Lineage
+from dcnr.protocol.session.lineage import Lineage
 
 
 class Caller(Protocol):

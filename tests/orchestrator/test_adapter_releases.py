@@ -12,13 +12,13 @@ from dcnr.devtools.sim.releases import a_release
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.lora import LoRA
+from dcnr.model.recipe.recipe import FEATURES, LORA, UNMERGED_ADAPTERS
+from dcnr.model.recipe.release_metadata import ADAPTER, MERGED, UNMERGED, derived_origin
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.inference.merging import must_merge
 from dcnr.protocol import messages as m
-from dcnr.session.release import WEIGHTS, Release, weights_key
-from dcnr.training.recipe import FEATURES, LORA, UNMERGED_ADAPTERS
-from dcnr.training.release_metadata import ADAPTER, MERGED, UNMERGED, derived_origin
+from dcnr.protocol.session.release import WEIGHTS, Release, weights_key
 from tests.orchestrator.test_releases import RECIPE, SOON, create, names, promote, roll_back
 from tests.orchestrator.test_replicas import Bench
 from tests.scenarios.stage import Stage

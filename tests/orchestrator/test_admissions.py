@@ -9,20 +9,20 @@ from typing import Any
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.community.membership.identity import peer_of
+from dcnr.community.trust.charter import id_of
+from dcnr.community.trust.store_keys import charter_key
 from dcnr.ids import Incarnation, PeerId
-from dcnr.machine import Emit, Exit, Instant, Respond
-from dcnr.membership.identity import peer_of
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
-from dcnr.runtime.keys import PrivateKey
-from dcnr.session.log import Author
-from dcnr.system.charter_files import seal
-from dcnr.trust.charter import id_of
-from dcnr.trust.store_keys import charter_key
+from dcnr.protocol.machine import Emit, Exit, Instant, Respond
+from dcnr.protocol.session.log import Author
+from dcnr.runtime.driver.keys import PrivateKey
+from dcnr.runtime.home.charter_files import seal
 from tests.orchestrator.shelf import Shelf
-from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
+from tests.runtime.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
 
 ADDRESSES = ("example.org:50050",)
 

@@ -9,14 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dcnr.ids import Epoch, Instance, PeerId, SessionId, VNodeId
-from dcnr.machine import Instant
 from dcnr.model.analysis import analyse
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.pipeline.strategy import stage_progress
 from dcnr.orchestrator.session.takeover import Adoption, HostProgress, untouched
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import Instant
 
 NETWORK = analyse(mlp(4, [4], 4).definition())
 A, B = PeerId("a"), PeerId("b")

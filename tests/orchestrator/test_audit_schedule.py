@@ -6,7 +6,7 @@ import random
 from collections import Counter
 from functools import partial
 
-from dcnr.orchestrator.data_parallel.audit.schedule import DrawnSum, schedule
+from dcnr.orchestrator.audit.data_parallel.schedule import DrawnSum, schedule
 from dcnr.orchestrator.data_parallel.load_balancing import Throughput
 
 

@@ -8,8 +8,11 @@ from typing import Any
 
 import pytest
 
-from dcnr.config import LIMITS
-from dcnr.flow import Flows
+from dcnr.base.limits import LIMITS
+from dcnr.community.trust.draws import Draw
+from dcnr.community.trust.readers import PUBLIC_DATA
+from dcnr.community.trust.standing import Standing
+from dcnr.community.trust.verdict import AuditorOutcome
 from dcnr.ids import Epoch, Instance, PeerId, SessionId, Sha256
 from dcnr.model.analysis import analyse
 from dcnr.model.templates import mlp
@@ -17,11 +20,8 @@ from dcnr.orchestrator.audit import auditors
 from dcnr.orchestrator.audit.auditors import AuditorQuery, Auditors
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
 from dcnr.protocol import messages as m
-from dcnr.session.log import SessionState
-from dcnr.trust.draws import Draw
-from dcnr.trust.readers import PUBLIC_DATA
-from dcnr.trust.standing import Standing
-from dcnr.trust.verdict import AuditorOutcome
+from dcnr.protocol.machine.flow import Flows
+from dcnr.protocol.session.log import SessionState
 from tests.orchestrator.test_trouble import new_effects
 
 PATIENCE_S = 60.0

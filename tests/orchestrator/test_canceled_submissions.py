@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.community.people.examples import RatedExample
 from dcnr.orchestrator.people.queued_submissions import QueuedSubmissions
-from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
 from tests.orchestrator.test_people import Orchestrator, has, submit
 

@@ -7,26 +7,26 @@ from typing import Any
 
 import pytest
 
+from dcnr.community.membership.identity import sign
+from dcnr.community.trust.charter import Charter, id_of, read_charter
+from dcnr.community.trust.operators import CERTIFICATE, NUMBER_MOST, OperatorCertificate
+from dcnr.community.trust.store_keys import charter_key
 from dcnr.devtools.sim import community as simulated
 from dcnr.devtools.sim.process import StartArguments
-from dcnr.membership.identity import sign
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.community.operators import certificate_key
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
-from dcnr.session.log import Entry
-from dcnr.system.charter_files import seal
-from dcnr.training.recipe import Recipe
-from dcnr.trust.charter import Charter, id_of, read_charter
-from dcnr.trust.operators import CERTIFICATE, NUMBER_MOST, OperatorCertificate
-from dcnr.trust.store_keys import charter_key
+from dcnr.protocol.session.log import Entry
+from dcnr.runtime.home.charter_files import seal
 from tests.orchestrator.test_orchestrator import asked
+from tests.runtime.transport.community import CHARTER as WITHOUT_OPERATORS
+from tests.runtime.transport.community import GOVERNOR, ORCHESTRATOR, community
 from tests.scenarios.stage import Stage
-from tests.transport.community import CHARTER as WITHOUT_OPERATORS
-from tests.transport.community import GOVERNOR, ORCHESTRATOR, community
 
 CHARTER = replace(WITHOUT_OPERATORS, operators=(GOVERNOR.key.hex(),))
 

@@ -4,22 +4,22 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.cli.planning.candidates import usable
+from dcnr.community.trust.readers import PUBLIC_DATA
 from dcnr.devtools.sim.releases import a_release
 from dcnr.devtools.sim.run import dataset
 from dcnr.model.graph import canonical_json
 from dcnr.model.inference_memory import memory
 from dcnr.model.int8_base import INT8_CLASS
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.search import solve
-from dcnr.planning.candidates import usable
 from dcnr.protocol import messages as m
-from dcnr.session.release import weights_key
-from dcnr.training.recipe import Recipe
-from dcnr.trust.readers import PUBLIC_DATA
+from dcnr.protocol.session.release import weights_key
+from tests.devtools.sim.test_inference import NETWORK, STATES
 from tests.orchestrator.test_replicas import ROOM, Bench
 from tests.scenarios.stage import Stage
-from tests.sim.test_inference import NETWORK, STATES
 
 LIMITS = Limits(
     serving_ttl_s=6.0, serving_retry_s=4.0, serving_poll_s=1.0, recover_wait_s=5.0, serving_overhead_bytes=2 << 30

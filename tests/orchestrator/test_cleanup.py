@@ -7,12 +7,18 @@ from unittest import mock
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.people.trainings import NONCE_PREFIX
+from dcnr.community.people.votes import Votes
 from dcnr.devtools.sim.releases import a_release, weights
 from dcnr.devtools.sim.run import dataset
 from dcnr.documents.encoder_pieces import DELETED_ENCODERS, ENCODERS, piece_key
 from dcnr.ids import sha256_of
-from dcnr.machine import (
+from dcnr.model.graph import json_bytes
+from dcnr.model.recipe.dataset import manifest_key, shard_key
+from dcnr.orchestrator.requests.creation import Creation
+from dcnr.protocol import messages as m
+from dcnr.protocol.machine import (
     Respond,
     StoreChecked,
     StoreCopy,
@@ -22,13 +28,7 @@ from dcnr.machine import (
     StoreFailed,
     Tick,
 )
-from dcnr.model.graph import json_bytes
-from dcnr.orchestrator.requests.creation import Creation
-from dcnr.people.trainings import NONCE_PREFIX
-from dcnr.people.votes import Votes
-from dcnr.protocol import messages as m
-from dcnr.session.release import WEIGHTS, description_key, entry_key, weights_key
-from dcnr.training.dataset import manifest_key, shard_key
+from dcnr.protocol.session.release import WEIGHTS, description_key, entry_key, weights_key
 from tests.orchestrator.shelf import Shelf
 from tests.orchestrator.test_people import Orchestrator
 from tests.orchestrator.test_releases import RECIPE, the_network

@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 import pytest
 
 from dcnr.ids import Instance, PeerId, SessionId, Sha256
-from dcnr.machine import Instant
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WorkOrder
 from dcnr.orchestrator.data_parallel.load_balancing import Quota, Throughput, assign_microbatches, fair_shares
 from dcnr.orchestrator.data_parallel.weight_versions import WeightVersions
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Instant
 from dcnr.protocol.ranges import microbatches, ranges
 
 A, B, C, UPDATER = (PeerId(name * 32) for name in "abcu")

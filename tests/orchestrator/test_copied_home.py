@@ -9,9 +9,9 @@ import pytest
 from dcnr.devtools.sim.process import Process
 from dcnr.errors import OldStart
 from dcnr.ids import Incarnation
-from dcnr.machine import Effect, Emit
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import Effect, Emit
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage
 

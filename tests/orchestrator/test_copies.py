@@ -4,16 +4,16 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.machine import Respond, StoreCreate
-from dcnr.membership.identity import sign
-from dcnr.membership.invite import invite_id
+from dcnr.community.membership.identity import sign
+from dcnr.community.membership.invite import invite_id
+from dcnr.community.trust.operators import CERTIFICATE, OperatorCertificate
+from dcnr.community.trust.store_keys import decision_key
 from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
-from dcnr.trust.operators import CERTIFICATE, OperatorCertificate
-from dcnr.trust.store_keys import decision_key
+from dcnr.protocol.machine import Respond, StoreCreate
 from tests.orchestrator.test_admissions import COPY
 from tests.orchestrator.test_machines import Club, machine
-from tests.transport.community import CHARTER, GOVERNOR
+from tests.runtime.transport.community import CHARTER, GOVERNOR
 
 COPY_KEY = bytes(32)
 REMOVAL = m.ChangePerson(action="remove", name="Ana")

@@ -6,18 +6,18 @@ from pathlib import Path
 
 import numpy as np
 
-from dcnr.data.preparation import PreparedDataset
-from dcnr.data.tables.prepare import prepare_columns
-from dcnr.data.text import prepare_text
-from dcnr.machine import Effect, StoreCreate
+from dcnr.compute.datasets.preparation import PreparedDataset
+from dcnr.compute.datasets.tables.prepare import prepare_columns
+from dcnr.compute.datasets.text import prepare_text
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import json_bytes
+from dcnr.model.recipe.dataset import Manifest, manifest_key, tokenizer_key
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.protocol import messages as m
-from dcnr.session.record import Record
-from dcnr.training.dataset import Manifest, manifest_key, tokenizer_key
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import Effect, StoreCreate
+from dcnr.protocol.session.record import Record
 from tests.orchestrator.test_charter import Community
 from tests.scenarios.stage import Stage
 

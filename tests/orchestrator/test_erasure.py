@@ -7,28 +7,28 @@ from types import SimpleNamespace
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.people.directory import Directory, key_sha256
+from dcnr.community.people.erasure import lagging_copies
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.people.labels import concealed
+from dcnr.community.people.log import LABELS, SNAPSHOTS, TOMBSTONES, text_key
+from dcnr.community.people.set_aside import SetAside
+from dcnr.community.trust.evidence import description_key as evidence_key
 from dcnr.ids import sha256_of
-from dcnr.machine import StoreCreate
 from dcnr.model.graph import json_bytes
+from dcnr.model.recipe.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key, shard_key
 from dcnr.orchestrator.people import stored_log
-from dcnr.people.directory import Directory, key_sha256
-from dcnr.people.erasure import lagging_copies
-from dcnr.people.examples import RatedExample
-from dcnr.people.labels import concealed
-from dcnr.people.log import LABELS, SNAPSHOTS, TOMBSTONES, text_key
-from dcnr.people.set_aside import SetAside
 from dcnr.protocol import messages as m
-from dcnr.session.release import description_key, entry_key
-from dcnr.store.mirror import layout
-from dcnr.training.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key, shard_key
-from dcnr.trust.evidence import description_key as evidence_key
+from dcnr.protocol.machine import StoreCreate
+from dcnr.protocol.session.release import description_key, entry_key
+from dcnr.runtime.store.replication import layout
+from tests.community.people.test_votes import release
 from tests.orchestrator.test_join_links import confirm, join, link, names
 from tests.orchestrator.test_moderation import document, moderate, own
 from tests.orchestrator.test_organizers import by, changes
 from tests.orchestrator.test_people import Orchestrator, has, submit, with_releases
 from tests.orchestrator.test_trainings import club as training_club
-from tests.people.test_votes import release
 
 CEM = join("Cemil").key
 TRACES = "Cemil", "0171-555", "cemils-list", "flowerpot", "my neighbour", "has a number"

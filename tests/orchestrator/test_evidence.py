@@ -6,24 +6,24 @@ import hashlib
 from dataclasses import replace
 from typing import Any, cast
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.membership.identity import peer_of, sign
+from dcnr.community.trust.evidence import PREFIX, description_key, exhibit_key
+from dcnr.community.trust.receipts import RECEIPT, StepReceipt
+from dcnr.community.trust.verdict import AuditorOutcome
 from dcnr.ids import Incarnation, Instance, SessionId, Sha256
-from dcnr.machine import Effect, Instant, StoreChecked, StoreCopy
-from dcnr.membership.identity import peer_of, sign
 from dcnr.model.analysis import analyse
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.audit.evidence import Accusation, EvidenceArchive
 from dcnr.orchestrator.effects import Effects
-from dcnr.protocol.frames import Direction
-from dcnr.runtime.keys import PrivateKey
-from dcnr.session.log import Author, SessionState, object_key
-from dcnr.training.recipe import Recipe
-from dcnr.trust.evidence import PREFIX, description_key, exhibit_key
-from dcnr.trust.receipts import RECEIPT, StepReceipt
-from dcnr.trust.verdict import AuditorOutcome
+from dcnr.protocol.machine import Effect, Instant, StoreChecked, StoreCopy
+from dcnr.protocol.messages.frames import Direction
+from dcnr.protocol.session.log import Author, SessionState, object_key
+from dcnr.runtime.driver.keys import PrivateKey
 from tests.orchestrator.shelf import Shelf
 from tests.records import RECORD as SMALL
-from tests.transport.community import ORCHESTRATOR, community
+from tests.runtime.transport.community import ORCHESTRATOR, community
 
 ACCUSED, AUDITOR = PrivateKey(b"a" * 32), PrivateKey(b"b" * 32)
 AUDIT = SessionId("audit-1")

@@ -10,9 +10,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.ids import Epoch, Incarnation, PeerId, SessionId, Sha256
 from dcnr.model.analysis import analyse
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.data_parallel.broadcast import WeightBroadcast
 from dcnr.orchestrator.data_parallel.collectives import Collectives
@@ -20,8 +21,7 @@ from dcnr.orchestrator.data_parallel.reduction import TreeReduction
 from dcnr.orchestrator.data_parallel.transfers import OrderTimeouts, TransferOrders
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import joined
-from dcnr.session.log import SessionState, Spot
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.log import SessionState, Spot
 
 SESSION, EPOCH = SessionId("s"), Epoch(1)
 

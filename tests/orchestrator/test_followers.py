@@ -1,9 +1,9 @@
 """A stream of events has only what its client may read at the time."""
 
-from dcnr.machine import Respond
+from dcnr.community.trust.readers import GUEST, TRUSTED, TRUSTED_DATA, Reader
+from dcnr.community.trust.standing import Standing
 from dcnr.protocol import messages as m
-from dcnr.trust.readers import GUEST, TRUSTED, TRUSTED_DATA, Reader
-from dcnr.trust.standing import Standing
+from dcnr.protocol.machine import Respond
 from tests.orchestrator.test_charter import Community
 from tests.orchestrator.test_machines import Club
 

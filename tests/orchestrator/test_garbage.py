@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.log import Entry, manifest_key, object_key, objects_prefix
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.checkpoint import CheckpointManifest
+from dcnr.protocol.session.log import Entry, manifest_key, object_key, objects_prefix
 from tests.scenarios.stage import Stage
 
 ORPHAN = "0" * 64

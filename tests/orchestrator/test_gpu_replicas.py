@@ -7,13 +7,13 @@ from types import SimpleNamespace
 import pytest
 
 from dcnr.client.inference import Answers
-from dcnr.completions.request import CompletionParams
+from dcnr.community.trust.readers import PUBLIC_DATA
+from dcnr.compute.completions.request import CompletionParams
 from dcnr.orchestrator.inference.replica_placement import _gpu_speedup
 from dcnr.protocol import messages as m
-from dcnr.trust.readers import PUBLIC_DATA
 from tests.client.test_inference import PROMPT, QUICK, Network, replica
 from tests.orchestrator.test_replicas import LIMITS, Bench
-from tests.transport.community import community
+from tests.runtime.transport.community import community
 
 CARD = m.ServingGpu(name="RTX 3070", memory_bytes=6 << 30, gflops=20000.0)
 SERVING = m.GpuState(serving_class="gpu123", tokens_per_s=70.0, prefill_per_s=2400.0, speedup=9.0)

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.machine import Tick
-from dcnr.people import frozen, versions
-from dcnr.people.submissions import Submissions
+from dcnr.community.people import frozen, versions
+from dcnr.community.people.submissions import Submissions
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Tick
 from tests.orchestrator.test_people import Orchestrator, has
 from tests.orchestrator.test_versions import DEARER, FEES, LATER, Club, passage_id, rules
 
@@ -135,7 +135,7 @@ def test_deleting_a_version_of_the_history_closes_the_datasets_that_have_it():
 def test_no_wall_clock_and_no_second_orchestrator_shortens_the_history(clock, monkeypatch):
     hour_s, readings = 0.01, itertools.cycle(clock)
     monkeypatch.setattr("dcnr.orchestrator.people.submissions.HOUR_S", hour_s)
-    monkeypatch.setattr("dcnr.people.history._KEPT_HOURS", 20)
+    monkeypatch.setattr("dcnr.community.people.history._KEPT_HOURS", 20)
     club = Club()
     monkeypatch.setattr("dcnr.orchestrator.effects.Effects.unix_s", lambda _: next(readings))
     other = Orchestrator(club.objects, club.charter)

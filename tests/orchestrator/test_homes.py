@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.devtools.sim.process import Process
 from dcnr.ids import SessionId, Sha256
-from dcnr.machine import Received
+from dcnr.model.recipe.dataset import Shard, Split
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.ownership import sessions
 from dcnr.protocol import messages as m
-from dcnr.training.dataset import Shard, Split
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import Received
 from tests.orchestrator.test_succession import machine
 from tests.scenarios.stage import Stage
 

@@ -6,16 +6,16 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.config import WINDOWS_FACT
+from dcnr.base.limits import WINDOWS_FACT
 from dcnr.model.analysis import analyse
 from dcnr.model.int8_base import INT8_CLASS
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.problem import Candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.pnodes import PNodes
 from dcnr.protocol import messages as m
-from dcnr.protocol.registration import NO_TORCH
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.messages.registration import NO_TORCH
 from tests.scenarios.stage import Stage
 
 RECIPE = Recipe(steps=10_000, batch_size=2, microbatches=1, gradient_bits=8)

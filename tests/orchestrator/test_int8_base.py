@@ -11,6 +11,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.lora import LoRA
 from dcnr.model.memory import memory
+from dcnr.model.recipe.recipe import FEATURES, LORA_INT8, Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.data_parallel.load_balancing import microbatch_gflops
 from dcnr.orchestrator.placement.data_parallel import StepEstimator
@@ -18,7 +19,6 @@ from dcnr.orchestrator.placement.problem import bytes_needed, candidate, trainin
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.placement.twins import paired
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import FEATURES, LORA_INT8, Recipe
 from tests.orchestrator.test_replicas import Bench
 
 MODEL = analyse(templates.gpt(layers=2, dim=256, heads=4, vocab=256, context=256).definition())

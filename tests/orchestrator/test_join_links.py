@@ -9,17 +9,17 @@ from unittest.mock import patch
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.people import joining
+from dcnr.community.people.directory import KEY_PREFIX, key_sha256
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.people.log import UNCONFIRMED_TEXTS, text_key
 from dcnr.orchestrator.people.requests import People
-from dcnr.people import joining
-from dcnr.people.directory import KEY_PREFIX, key_sha256
-from dcnr.people.examples import RatedExample
-from dcnr.people.log import UNCONFIRMED_TEXTS, text_key
 from dcnr.protocol import messages as m
-from dcnr.store.mirror import layout
+from dcnr.runtime.store.replication import layout
 from tests.orchestrator.test_moderation import document
 from tests.orchestrator.test_people import Orchestrator, ballot, following, has, submit, with_releases
-from tests.transport.community import CHARTER
+from tests.runtime.transport.community import CHARTER
 
 SECRET = "c0ffee" * 5
 LINK = joining.link_id(key_sha256(SECRET))

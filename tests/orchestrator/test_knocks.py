@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.ids import Incarnation, PeerId
-from dcnr.machine import Effect, Emit, Event, Instant, Knock, Knocked, LinkDown, LinkUp, Request, Tick
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Effect, Emit, Event, Instant, Knock, Knocked, LinkDown, LinkUp, Request, Tick
 
 LIMITS = Limits()
 PEER = PeerId("a" * 32)

@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.ids import Incarnation, PeerId, SessionId
-from dcnr.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, StoreList, StoreListed
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.leases import ROUNDS, Leases
 from dcnr.orchestrator.store_health import WRITES
-from dcnr.session.leases import PREFIX, lease_key
-from dcnr.session.log import Author
+from dcnr.protocol.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, StoreList, StoreListed
+from dcnr.protocol.session.leases import PREFIX, lease_key
+from dcnr.protocol.session.log import Author
 
 LIMITS = Limits(lease_s=3.0)
 PAUSE_S = LIMITS.lease_s / ROUNDS

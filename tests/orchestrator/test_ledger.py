@@ -9,20 +9,20 @@ from typing import Any
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.membership.community import Community
+from dcnr.community.membership.identity import peer_of
+from dcnr.community.trust.charter import Charters
+from dcnr.community.trust.ledger import Ledger, LedgerEntry, SettledWork
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId
-from dcnr.machine import Emit, Instant, StoreCreate, StoreFailed, StoreGet, StoreList
-from dcnr.membership.community import Community
-from dcnr.membership.identity import peer_of
 from dcnr.orchestrator.community.ledger import StoredLedger, entry_key, open_entry, seal
 from dcnr.orchestrator.effects import Effects
-from dcnr.runtime.keys import PrivateKey, verify
-from dcnr.session.log import Author
-from dcnr.system.charter_files import open_envelope
-from dcnr.trust.charter import Charters
-from dcnr.trust.ledger import Ledger, LedgerEntry, SettledWork
+from dcnr.protocol.machine import Emit, Instant, StoreCreate, StoreFailed, StoreGet, StoreList
+from dcnr.protocol.session.log import Author
+from dcnr.runtime.driver.keys import PrivateKey, verify
+from dcnr.runtime.home.charter_files import open_envelope
 from tests.orchestrator.shelf import Shelf
-from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
+from tests.runtime.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
 
 LIMITS_HERE = replace(LIMITS, ledger_state_every=5)
 A, B = PeerId("a" * 40), PeerId("b" * 40)

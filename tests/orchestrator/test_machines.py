@@ -4,20 +4,20 @@ from unittest.mock import Mock
 
 import pytest
 
+from dcnr.community.membership.callers import ACCESS, ANYBODY, MEMBER, Caller, authorize
+from dcnr.community.membership.community import PROOF, admit
+from dcnr.community.membership.identity import peer_of, sign
+from dcnr.community.membership.invite import invite_id
+from dcnr.community.people.directory import Directory, key_sha256
+from dcnr.community.trust.readers import GUEST, TRUSTED, Reader
 from dcnr.errors import Refused
-from dcnr.membership.callers import ACCESS, ANYBODY, MEMBER, Caller, authorize
-from dcnr.membership.community import PROOF, admit
-from dcnr.membership.identity import peer_of, sign
-from dcnr.membership.invite import invite_id
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.inference.models import ServedModels
-from dcnr.people.directory import Directory, key_sha256
 from dcnr.protocol import messages as m
-from dcnr.runtime.keys import PrivateKey
-from dcnr.transport.grpc.generated import link_pb2, reachability_pb2, relay_pb2, services_pb2
-from dcnr.trust.readers import GUEST, TRUSTED, Reader
+from dcnr.runtime.driver.keys import PrivateKey
+from dcnr.runtime.transport.grpc.generated import link_pb2, reachability_pb2, relay_pb2, services_pb2
 from tests.orchestrator.test_people import Orchestrator
-from tests.transport.community import CHARTER, ORCHESTRATOR, community
+from tests.runtime.transport.community import CHARTER, ORCHESTRATOR, community
 
 HERS, HER_NEXT = "1" * 32, "2" * 32
 

@@ -5,19 +5,19 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.membership.callers import MEMBER, Caller
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.people.log import TEXTS, tombstone_key
 from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.errors import Refused
 from dcnr.ids import sha256_of
-from dcnr.membership.callers import MEMBER, Caller
-from dcnr.people.examples import RatedExample
-from dcnr.people.log import TEXTS, tombstone_key
+from dcnr.model.recipe.dataset import manifest_key
 from dcnr.protocol import messages as m
-from dcnr.protocol.documents import NEVER_ANY
-from dcnr.store.mirror import layout
-from dcnr.training.dataset import manifest_key
+from dcnr.protocol.messages.documents import NEVER_ANY
+from dcnr.runtime.store.replication import layout
 from tests.orchestrator.test_people import Orchestrator, following, has, submit
-from tests.transport.community import CHARTER, community
+from tests.runtime.transport.community import CHARTER, community
 
 
 def document(name, *texts):

@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.devtools.sim.process import Process
 from dcnr.ids import PeerId
-from dcnr.machine import Pause
 from dcnr.model.builder import Graph
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.protocol import messages as m
-from dcnr.session.log import Base, Entry
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import Pause
+from dcnr.protocol.session.log import Base, Entry
 from tests.orchestrator.test_peer_snapshots import (
     ENDLESS,
     OFTEN,

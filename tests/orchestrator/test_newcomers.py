@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from dcnr.community.trust.ledger import LedgerEntry, SettledWork
 from dcnr.ids import Instance, SessionId
-from dcnr.training.dataset import public_key
-from dcnr.trust.ledger import LedgerEntry, SettledWork
+from dcnr.model.recipe.dataset import public_key
 from tests.orchestrator.test_charter import CHARTER, Community
 from tests.scenarios.stage import dataset
 

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.machine import Instant
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment
 from dcnr.orchestrator.data_parallel.churn import Churn
 from dcnr.orchestrator.data_parallel.contributors import Contributor
@@ -14,7 +14,7 @@ from dcnr.orchestrator.data_parallel.load_balancing import Throughput, assign_mi
 from dcnr.orchestrator.placement.data_parallel import mixed_speedup, step_estimator
 from dcnr.orchestrator.placement.problem import Candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import Instant
 
 MODEL = analyse(templates.gpt(layers=2, dim=256, heads=4, vocab=256, context=256).definition())
 RECIPE = Recipe(steps=1, batch_size=512, microbatches=64, gradient_bits=8)

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.placement.search import solve
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 EVALUATED = Recipe(steps=40, batch_size=1, microbatches=1, checkpoint_every=5, eval_every=5, eval_batches=1)

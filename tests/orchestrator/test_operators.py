@@ -10,25 +10,25 @@ from typing import Any
 
 import pytest
 
+from dcnr.community.membership.identity import sign
+from dcnr.community.trust.charter import id_of
+from dcnr.community.trust.operators import CERTIFICATE, OperatorCertificate
+from dcnr.community.trust.store_keys import charter_key
 from dcnr.errors import Refused
 from dcnr.ids import SessionId, Sha256
-from dcnr.membership.identity import sign
 from dcnr.orchestrator.community.admissions import invite_key, slot_key
 from dcnr.orchestrator.community.operators import certificate_key
+from dcnr.orchestrator.process.metrics import OrchestratorMetrics
+from dcnr.pnode.process import volunteer
 from dcnr.protocol import messages as m
-from dcnr.roles import volunteer
-from dcnr.roles.metrics.orchestrator import OrchestratorMetrics
-from dcnr.runtime.keys import PrivateKey
-from dcnr.session.log import object_key
-from dcnr.system.charter_files import seal
-from dcnr.trust.charter import id_of
-from dcnr.trust.operators import CERTIFICATE, OperatorCertificate
-from dcnr.trust.store_keys import charter_key
+from dcnr.protocol.session.log import object_key
+from dcnr.runtime.driver.keys import PrivateKey
+from dcnr.runtime.home.charter_files import seal
 from tests.cli.test_usage import dcnr
-from tests.metrics.scraping import values
+from tests.orchestrator.process.metrics.scraping import values
 from tests.orchestrator.test_charter import Community
 from tests.orchestrator.test_orchestrator import asked
-from tests.transport.community import CHARTER, GOVERNOR
+from tests.runtime.transport.community import CHARTER, GOVERNOR
 
 ANN, BEN = (PrivateKey(bytes([n]) * 32) for n in (20, 21))
 INVITE = "0123456789ab"

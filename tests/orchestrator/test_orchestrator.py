@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.devtools.sim.run import dataset
 from dcnr.ids import Incarnation, Instance, PeerId, VNodeId
-from dcnr.machine import LinkUp, Received
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
+from dcnr.model.recipe.dataset import manifest_key
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.protocol import messages as m
-from dcnr.training.dataset import manifest_key
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import LinkUp, Received
 from tests.scenarios.stage import Stage
 
 STRANGER = VNodeId("stranger")

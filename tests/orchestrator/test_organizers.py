@@ -4,16 +4,16 @@ from dataclasses import fields, replace
 
 import pytest
 
+from dcnr.community.membership.callers import GOVERNOR, MEMBER, STANDBY, Caller
+from dcnr.community.people.directory import key_sha256
 from dcnr.errors import Refused
-from dcnr.machine import StoreCreate
-from dcnr.membership.callers import GOVERNOR, MEMBER, STANDBY, Caller
-from dcnr.people.directory import key_sha256
 from dcnr.protocol import messages as m
-from dcnr.store.standby.barrier import feed_for
-from dcnr.store.standby.calls import FORWARDED
+from dcnr.protocol.machine import StoreCreate
+from dcnr.runtime.store.standby.barrier import feed_for
+from dcnr.runtime.store.standby.calls import FORWARDED
 from tests.orchestrator.test_join_links import EVE, LINK, MAX, club, confirm, join, names
 from tests.orchestrator.test_people import Orchestrator, ballot, submit, with_releases
-from tests.transport.community import community
+from tests.runtime.transport.community import community
 
 NO_PRODUCER = "ab" * 32
 """The key of a governor who is no producer."""

@@ -10,11 +10,11 @@ from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.run import dataset
 from dcnr.ids import SessionId, Sha256
 from dcnr.model.compatibility import catalogue_digest
+from dcnr.model.recipe.origin import Origin, OriginFile
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.protocol import messages as m
-from dcnr.session.log import Entry, manifest_key
-from dcnr.training.origin import Origin, OriginFile
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.log import Entry, manifest_key
 from tests.scenarios.stage import Stage, halves
 
 

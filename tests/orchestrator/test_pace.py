@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dcnr.config import Limits
-from dcnr.machine import Instant
+from dcnr.base.limits import Limits
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.steps.save_interval import SaveInterval
-from dcnr.session.log import Entry
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.session.log import Entry
 from tests.scenarios.stage import Stage
 
 LEAST_S, PRIOR_S, FACTOR = 1.0, 600.0, 20.0

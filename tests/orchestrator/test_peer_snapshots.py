@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.devtools.sim.process import Process
 from dcnr.ids import SessionId, Sha256
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.steps.commits import RestorePoint
-from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.log import Entry, manifest_key
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.checkpoint import CheckpointManifest
+from dcnr.protocol.session.log import Entry, manifest_key
 from tests.scenarios.stage import Stage
 
 OFTEN = Limits(peer_snapshot_least_s=0.02, peer_snapshot_cost_factor=0.0, peer_snapshot_retry_s=1.0)

@@ -6,29 +6,29 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.membership.callers import MEMBER, Caller
+from dcnr.community.people.directory import key_sha256
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.people.log import TEXTS, tombstone_key
+from dcnr.community.trust.charter import id_of
+from dcnr.community.trust.ledger import LedgerEntry, SettledWork
+from dcnr.community.trust.store_keys import charter_key
 from dcnr.errors import Refused
 from dcnr.ids import Incarnation
-from dcnr.machine import Request, Respond, StoreCreate, StoreDelete, Tick
-from dcnr.membership.callers import MEMBER, Caller
 from dcnr.model.graph import json_bytes
+from dcnr.model.recipe.dataset import TokenizerRef
 from dcnr.orchestrator.community.admissions import member_key
 from dcnr.orchestrator.community.ledger import entry_key as ledger_key
 from dcnr.orchestrator.community.ledger import seal as seal_entry
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
-from dcnr.people.directory import key_sha256
-from dcnr.people.examples import RatedExample
-from dcnr.people.log import TEXTS, tombstone_key
 from dcnr.protocol import messages as m
-from dcnr.session.release import CURRENT, Release, description_key, entry_key
-from dcnr.system.charter_files import seal
-from dcnr.training.dataset import TokenizerRef
-from dcnr.trust.charter import id_of
-from dcnr.trust.ledger import LedgerEntry, SettledWork
-from dcnr.trust.store_keys import charter_key
+from dcnr.protocol.machine import Request, Respond, StoreCreate, StoreDelete, Tick
+from dcnr.protocol.session.release import CURRENT, Release, description_key, entry_key
+from dcnr.runtime.home.charter_files import seal
+from tests.community.people.test_votes import release
 from tests.orchestrator.shelf import Alone, Shelf
-from tests.people.test_votes import release
-from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
+from tests.runtime.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
 
 NUMBERS = itertools.count(1)
 

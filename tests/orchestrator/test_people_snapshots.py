@@ -2,18 +2,18 @@
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.people.log import SNAPSHOT_FORMAT, SNAPSHOTS
+from dcnr.community.people.submissions import Submissions
 from dcnr.ids import Incarnation, sha256_of
-from dcnr.machine import StoreCreate, Tick
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.people import stored_log
 from dcnr.orchestrator.standby.role import StandbyRole
-from dcnr.people.log import SNAPSHOT_FORMAT, SNAPSHOTS
-from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import StoreCreate, Tick
 from tests.orchestrator.test_people import Orchestrator
-from tests.transport.community import CHARTER, ORCHESTRATOR, community
+from tests.runtime.transport.community import CHARTER, ORCHESTRATOR, community
 
 EVERY = 100
 KEY = Submissions.key

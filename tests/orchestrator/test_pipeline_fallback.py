@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.search import solve
 from dcnr.protocol.messages import DrainNode
-from dcnr.training.recipe import Recipe
 from tests.orchestrator.test_peer_snapshots import ENDLESS, bases, owner_at, steps_told, told
 from tests.scenarios.stage import Stage
 

@@ -15,12 +15,12 @@ from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.memory import BACKWARD_WORK, edge_bytes, memory, unit_cost
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import PORTABLE, Recipe
 from dcnr.model.templates import gpt, mlp
 from dcnr.orchestrator.placement import cost, search
 from dcnr.orchestrator.placement.cost import predicted
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
 from dcnr.orchestrator.placement.search import solve
-from dcnr.training.recipe import PORTABLE, Recipe
 
 MLP = analyse(mlp(64, [256, 512, 128, 256], 16).definition())
 

@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
+from dcnr.community.trust.ledger import SettledWork
 from dcnr.devtools.sim.process import Process
 from dcnr.ids import Instance, PeerId, SessionId
-from dcnr.machine import Instant
 from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.pnode.activity import sentence
 from dcnr.protocol import messages as m
-from dcnr.trust.ledger import SettledWork
+from dcnr.protocol.machine import Instant
 from tests.orchestrator.test_charter import Community
 from tests.orchestrator.test_orchestrator import asked
 from tests.orchestrator.test_peer_snapshots import owner_at

@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 
 from dcnr.client.dashboard.machines import state_of
+from dcnr.community.membership.reachability import relayed_address
 from dcnr.devtools.sim.process import Process
-from dcnr.machine import Pause, Received, RelayChanged
-from dcnr.membership.reachability import relayed_address
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import Pause, Received, RelayChanged
 from tests.orchestrator.test_orchestrator import asked
 from tests.orchestrator.test_peer_snapshots import OFTEN, bases, marked, told
 from tests.scenarios.stage import Stage

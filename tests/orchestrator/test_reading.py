@@ -4,22 +4,22 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.community.trust import evidence
+from dcnr.community.trust.read_requests import CheckRead, ReadAllowed, rows_key
+from dcnr.community.trust.receipts import StepReceipt
 from dcnr.ids import AUDIT, Incarnation, sha256_of
-from dcnr.machine import LinkUp, Received, Send
 from dcnr.model.graph import json_bytes
+from dcnr.model.recipe.dataset import manifest_key, shard_key, tokenizer_key
 from dcnr.protocol import messages as m
-from dcnr.session.release import description_key, entry_key, weights_key
-from dcnr.store.names import checked
-from dcnr.training.dataset import manifest_key, shard_key, tokenizer_key
-from dcnr.trust import evidence
-from dcnr.trust.read_requests import CheckRead, ReadAllowed, rows_key
-from dcnr.trust.receipts import StepReceipt
+from dcnr.protocol.machine import LinkUp, Received, Send
+from dcnr.protocol.session.release import description_key, entry_key, weights_key
+from dcnr.runtime.store.names import checked
+from tests.community.people.test_votes import release
 from tests.orchestrator.test_erasure import dataset, freezing
 from tests.orchestrator.test_machines import HERS, Club, machine
 from tests.orchestrator.test_people import submit
-from tests.people.test_votes import release
 from tests.records import RECORD
-from tests.transport.community import CHARTER, ORCHESTRATOR
+from tests.runtime.transport.community import CHARTER, ORCHESTRATOR
 
 BASE, TRAINED = release("base"), replace(release("trained"), origin={"session": "s"})
 PUBLIC, PRIVATE = (one.weights["v"].sha256 for one in (BASE, TRAINED))

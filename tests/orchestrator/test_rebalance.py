@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.placement.search import solve
 from dcnr.protocol import messages as m
-from dcnr.session.log import Entry
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.log import Entry
 from tests.scenarios.stage import Stage
 
 pytestmark = pytest.mark.trial

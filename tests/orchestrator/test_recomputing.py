@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.trust.verdict import AuditorOutcome
 from dcnr.ids import Epoch, Instance, PeerId, SessionId
 from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
 from dcnr.protocol import messages as m
-from dcnr.trust.verdict import AuditorOutcome
 
 STEPS = 10
 

@@ -8,15 +8,17 @@ from typing import Any
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.community.membership.community import Community
+from dcnr.community.trust.charter import read_charter
 from dcnr.devtools.sim import community
 from dcnr.devtools.sim.process import StartArguments
 from dcnr.devtools.sim.releases import _added, a_release, stored, weights
 from dcnr.devtools.sim.run import dataset
-from dcnr.membership.community import Community
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import FEATURES, RELEASES, Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt, mlp
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
@@ -24,9 +26,15 @@ from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.requests.releases import promotion
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
-from dcnr.session.release import CURRENT, WEIGHTS, Release, Releases, description_key, training_key, weights_key
-from dcnr.training.recipe import FEATURES, RELEASES, Recipe
-from dcnr.trust.charter import read_charter
+from dcnr.protocol.session.release import (
+    CURRENT,
+    WEIGHTS,
+    Release,
+    Releases,
+    description_key,
+    training_key,
+    weights_key,
+)
 from tests.scenarios.stage import Stage
 
 RECIPE = Recipe(steps=6, batch_size=2, microbatches=1, checkpoint_every=1)

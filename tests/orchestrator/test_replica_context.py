@@ -6,9 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.huggingface.decoder import build
+from dcnr.compute.formats.decoder import build
 from dcnr.ids import PeerId
-from dcnr.machine import Serve
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.inference_memory import memory, state_slots
@@ -16,7 +15,8 @@ from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.positions import with_context
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import llama
-from tests.huggingface.tiny_models import spec_of
+from dcnr.protocol.machine import Serve
+from tests.compute.formats.tiny_models import spec_of
 from tests.orchestrator.test_replicas import LIMITS, Bench
 from tests.pnode.lab import Lab
 from tests.pnode.test_servings import MODEL, states

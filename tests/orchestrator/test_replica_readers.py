@@ -7,12 +7,12 @@ from unittest.mock import Mock
 
 import pytest
 
+from dcnr.community.trust.readers import COMMUNITY_DATA, GUEST, PUBLIC_DATA, TRUSTED_DATA
 from dcnr.errors import Refused
 from dcnr.protocol import messages as m
 from dcnr.reason_codes import code_of
-from dcnr.trust.readers import COMMUNITY_DATA, GUEST, PUBLIC_DATA, TRUSTED_DATA
 from tests.orchestrator.test_replicas import LIMITS, Bench
-from tests.transport.community import community
+from tests.runtime.transport.community import community
 
 ANAS = replace(TRUSTED_DATA, person="ana")
 

@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.community.trust.readers import PUBLIC_DATA
+from dcnr.community.trust.signatures import peer_of
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.templates import gpt
-from dcnr.trust.readers import PUBLIC_DATA
-from dcnr.trust.signatures import peer_of
 from tests.orchestrator.test_replicas import LIMITS, Bench
-from tests.transport.community import CHARTER, community
+from tests.runtime.transport.community import CHARTER, community
 
 PRODUCER = peer_of(bytes.fromhex(CHARTER.producers[0]))
 

@@ -12,18 +12,20 @@ from hypothesis import Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.community.membership.community import Community
+from dcnr.community.membership.liveness import Pulse
+from dcnr.community.membership.roster import Node
+from dcnr.community.trust.readers import PUBLIC_DATA, Privacy
+from dcnr.community.trust.standing import Standing
 from dcnr.devtools.sim.releases import a_release
 from dcnr.errors import DCNRError, UnknownName
 from dcnr.ids import Incarnation, Instance, PeerId, Sha256
-from dcnr.machine import Emit, Instant, Respond, Send
-from dcnr.membership.community import Community
-from dcnr.membership.liveness import Pulse
-from dcnr.membership.roster import Node
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.inference_memory import memory
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import FEATURES, Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.audit.auditors import Auditors
@@ -38,16 +40,14 @@ from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import CheckpointManifest, StoredState
-from dcnr.session.log import Author, SessionState
-from dcnr.session.release import weights_key
-from dcnr.training.recipe import FEATURES, Recipe
-from dcnr.trust.readers import PUBLIC_DATA, Privacy
-from dcnr.trust.standing import Standing
+from dcnr.protocol.machine import Emit, Instant, Respond, Send
+from dcnr.protocol.session.checkpoint import CheckpointManifest, StoredState
+from dcnr.protocol.session.log import Author, SessionState
+from dcnr.protocol.session.release import weights_key
 from tests.orchestrator.test_session_log import ME
 from tests.records import RECORD
+from tests.runtime.transport.community import community
 from tests.scenarios.stage import Stage
-from tests.transport.community import community
 
 LIMITS = Limits(heartbeat_interval_s=2.0)
 NETWORK = analyse(gpt(layers=1, dim=8, heads=2, vocab=90, context=40).definition())

@@ -6,16 +6,16 @@ from unittest.mock import patch
 
 import pytest
 
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.people.log import PREFIX
+from dcnr.community.people.submissions import Submissions
 from dcnr.devtools.sim.store import Store, StoreQuirks
 from dcnr.devtools.sim.store_port import AsyncStore
+from dcnr.model.recipe.dataset import manifest_key
 from dcnr.orchestrator.people.queued_submissions import QueuedSubmissions
-from dcnr.people.examples import RatedExample
-from dcnr.people.log import PREFIX
-from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
-from dcnr.session.standby import SUBMIT, queue_key
-from dcnr.store.standby.set_aside import entries_for
-from dcnr.training.dataset import manifest_key
+from dcnr.protocol.session.standby import SUBMIT, queue_key
+from dcnr.runtime.store.standby.set_aside import entries_for
 from tests.orchestrator.test_people import Orchestrator, submit
 from tests.orchestrator.test_set_aside import simulated
 from tests.orchestrator.test_versions import DEARER, FEES, LATER, Club, passage_id

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.search import solve
-from dcnr.training.recipe import Recipe
 from tests.orchestrator.test_moves import gone
 from tests.orchestrator.test_peer_snapshots import ENDLESS, steps_told, told
 from tests.scenarios.stage import Stage

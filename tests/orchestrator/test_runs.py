@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from dcnr.ids import SessionId
+from dcnr.model.recipe.recipe import Constant, Recipe
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.log import log_prefix, manifest_key, object_key, record_key
-from dcnr.training.recipe import Constant, Recipe
+from dcnr.protocol.session.checkpoint import CheckpointManifest
+from dcnr.protocol.session.log import log_prefix, manifest_key, object_key, record_key
 from tests.orchestrator.test_peer_snapshots import OFTEN, owner_at
 from tests.orchestrator.test_succession import LEASE_S, a_stage, ask, entries, info, kinds, machine, session_of
 from tests.scenarios.stage import Stage

@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 
 import dcnr
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.community.membership.liveness import Pulse
+from dcnr.community.membership.roster import Node
 from dcnr.errors import DCNRError, Unavailable, UsageError
 from dcnr.ids import Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
-from dcnr.machine import Compute, Computed, Handle, Instant, Plan, Planned, Release, Respond, Send, TensorRef
-from dcnr.membership.liveness import Pulse
-from dcnr.membership.roster import Node
 from dcnr.model.analysis import analyse
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import FEATURES, Recipe
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.effects import Effects
@@ -31,10 +31,10 @@ from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import CheckpointManifest, StoredState
-from dcnr.session.events import Evaluated
-from dcnr.session.log import Author, Base, SessionState
-from dcnr.training.recipe import FEATURES, Recipe
+from dcnr.protocol.machine import Compute, Computed, Handle, Instant, Plan, Planned, Release, Respond, Send, TensorRef
+from dcnr.protocol.session.checkpoint import CheckpointManifest, StoredState
+from dcnr.protocol.session.events import Evaluated
+from dcnr.protocol.session.log import Author, Base, SessionState
 from tests.orchestrator.test_session_log import ME
 from tests.records import RECORD
 

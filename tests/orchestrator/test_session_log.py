@@ -7,13 +7,13 @@ from functools import cache
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.ids import Epoch, Incarnation, LogIndex, PeerId, SessionId
-from dcnr.machine import StoreCreate, StoreTaken
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog, replay
-from dcnr.session.log import FOLDED, Author, Entry, Kind, SessionState, apply_entry, head_key, log_key
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import StoreCreate, StoreTaken
+from dcnr.protocol.session.log import FOLDED, Author, Entry, Kind, SessionState, apply_entry, head_key, log_key
 from tests.orchestrator.shelf import Alone, Shelf
 from tests.scenarios.stage import Stage
 

@@ -4,19 +4,19 @@ import json
 
 import pytest
 
+from dcnr.community.people.directory import Directory, key_sha256
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.people.labels import concealed
+from dcnr.community.people.log import tombstone_key
 from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.ids import sha256_of
-from dcnr.people.directory import Directory, key_sha256
-from dcnr.people.examples import RatedExample
-from dcnr.people.labels import concealed
-from dcnr.people.log import tombstone_key
 from dcnr.protocol import messages as m
-from dcnr.store.standby.set_aside import entries_for
+from dcnr.runtime.store.standby.set_aside import entries_for
+from tests.devtools.sim.standbys.durability import replayed, texts_on
+from tests.devtools.sim.standbys.loop import elapse
+from tests.devtools.sim.standbys.script import run_standbys
+from tests.devtools.sim.standbys.site import Connection
 from tests.orchestrator.test_join_links import club
-from tests.sim.standbys.durability import replayed, texts_on
-from tests.sim.standbys.loop import elapse
-from tests.sim.standbys.script import run_standbys
-from tests.sim.standbys.site import Connection
 
 
 class Store:

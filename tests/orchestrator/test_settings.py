@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.trust.charter import INSTRUCTIONS_CHARACTERS, read_charter
 from dcnr.errors import ProtocolError
-from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
-from dcnr.trust.charter import INSTRUCTIONS_CHARACTERS, read_charter
 from tests.chats import talk
 from tests.orchestrator.test_people import Orchestrator
-from tests.transport.community import CHARTER
+from tests.runtime.transport.community import CHARTER
 
 BRIEF = replace(CHARTER, instructions="Be brief.")
 SETTING = {"community": BRIEF.name, "today": "2025-03-01", "instructions": BRIEF.instructions}

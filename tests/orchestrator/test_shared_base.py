@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 from dcnr.devtools.sim.releases import a_release
-from dcnr.machine import Serve, Served
 from dcnr.model.lora import LoRA
-from dcnr.orchestrator.inference.auditor_set import AuditNeeds, AuditorSet
+from dcnr.orchestrator.audit.responses.auditor_set import AuditNeeds, AuditorSet
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Serve, Served
 from tests.gguf_releases import BASE, DEFINITION, WRITTEN, order
 from tests.gguf_types import quantized
 from tests.orchestrator.test_replicas import Bench

@@ -9,13 +9,13 @@ import pytest
 
 from dcnr.ids import PeerId
 from dcnr.model.analysis import analyse
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.placement.data_parallel import step_estimator
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem, bytes_needed, training_problem
 from dcnr.orchestrator.placement.search import solve
-from dcnr.session.shards import sum_bytes
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.shards import sum_bytes
 
 MODEL = rewritten(analyse(gpt(layers=2, dim=64, heads=2, vocab=512, context=64).definition()), TRAINING)
 PARAMETERS = sum(p.elements for info in MODEL.vnodes.values() for p in info.parameters)

@@ -23,7 +23,7 @@ from dcnr.orchestrator.primary import PrimaryRole
 from dcnr.orchestrator.standby.role import StandbyRole
 from dcnr.protocol import messages as m
 from tests.orchestrator.test_replicas import LIMITS, Bench
-from tests.transport.community import community
+from tests.runtime.transport.community import community
 
 NETWORK = analyse(gpt(layers=4, dim=512, heads=2, vocab=8000, context=40).definition())
 LAYOUT = layout_of(rewritten(NETWORK, SERVING), "int8")

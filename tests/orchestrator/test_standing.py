@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
+from dcnr.community.people.directory import Directory, key_sha256
 from dcnr.model.graph import json_bytes
-from dcnr.people.directory import Directory, key_sha256
 from dcnr.protocol import messages as m
-from tests.answers.test_corrections import QUESTION
-from tests.answers.test_corrections import Club as CorrectingClub
+from tests.gateway.answers.test_corrections import QUESTION
+from tests.gateway.answers.test_corrections import Club as CorrectingClub
 from tests.gateway.test_people import ANA, BEN
 from tests.orchestrator.test_admissions import COPY
 from tests.orchestrator.test_erasure import erase, plan_of
@@ -15,7 +15,7 @@ from tests.orchestrator.test_machines import HER_NEXT, HERS, machine
 from tests.orchestrator.test_machines import Club as LendingClub
 from tests.orchestrator.test_moderation import document, moderate
 from tests.orchestrator.test_people import has, submit
-from tests.transport.community import CHARTER
+from tests.runtime.transport.community import CHARTER
 
 
 def seeing(orchestrator, action, name, **more):

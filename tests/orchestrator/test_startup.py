@@ -2,10 +2,10 @@
 
 import pytest
 
-from dcnr.config import LIMITS
-from dcnr.machine import Request, RequestGone, Respond, Tick
+from dcnr.base.limits import LIMITS
 from dcnr.protocol import messages as m
-from dcnr.session.lineage import Lineage
+from dcnr.protocol.machine import Request, RequestGone, Respond, Tick
+from dcnr.protocol.session.lineage import Lineage
 from tests.orchestrator.shelf import Alone
 
 MOMENT_S = 0.5

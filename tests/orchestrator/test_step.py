@@ -11,9 +11,9 @@ from dcnr.ids import PeerId, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import MetricSpec
+from dcnr.model.recipe.recipe import Recipe, grad_scale, root_mean_square, step_loss
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol.messages import SegmentTime
-from dcnr.training.recipe import Recipe, grad_scale, root_mean_square, step_loss
 
 A, B, C = VNodeId("a"), VNodeId("b"), VNodeId("c")
 LOSS_1, LOSS_2 = VNodeId("loss_1"), VNodeId("loss_2")

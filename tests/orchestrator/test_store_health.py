@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.orchestrator.store_health import READS, RECOVERED, STALLED, WRITES, StoreHealth
 
 

@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from dcnr.config import LIMITS, Limits
+from dcnr.base.limits import LIMITS, Limits
 from dcnr.devtools.sim.process import Process
 from dcnr.ids import SessionId
-from dcnr.machine import Effect, Received, StoreGet
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.protocol import messages as m
-from dcnr.session.log import Entry, record_key
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import Effect, Received, StoreGet
+from dcnr.protocol.session.log import Entry, record_key
 from tests.scenarios.stage import Stage
 
 LEASE_S, PAUSE_S = Limits().lease_s, Limits().lease_s / 3

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from dcnr.community.trust.ledger import SettledWork
 from dcnr.ids import Instance, PeerId, SessionId
-from dcnr.machine import Emit, Instant, Received
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Emit, Instant, Received
 from dcnr.protocol.messages import Direction
-from dcnr.trust.ledger import SettledWork
 from tests.orchestrator.test_charter import Community
 
 EDGE = 1

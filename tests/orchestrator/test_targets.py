@@ -16,21 +16,21 @@ from typing import cast
 import numpy as np
 import pytest
 
-from dcnr.config import LIMITS
-from dcnr.data.preparation import PreparedDataset
-from dcnr.data.tables.prepare import prepare_columns
-from dcnr.data.text import prepare_text
+from dcnr.base.limits import LIMITS
+from dcnr.compute.datasets.preparation import PreparedDataset
+from dcnr.compute.datasets.tables.prepare import prepare_columns
+from dcnr.compute.datasets.text import prepare_text
 from dcnr.ids import Sha256
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import canonical_json, json_bytes
+from dcnr.model.recipe.dataset import Manifest, manifest_key, shard_key
+from dcnr.model.recipe.origin import Origin, OriginFile
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.placement.problem import Placement
 from dcnr.protocol import messages as m
-from dcnr.session.log import log_key
-from dcnr.training.dataset import Manifest, manifest_key, shard_key
-from dcnr.training.origin import Origin, OriginFile
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.log import log_key
 from tests.orchestrator.shelf import Alone
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage, halves
@@ -177,7 +177,7 @@ def test_other_values_in_a_table_elsewhere_are_refused_with_a_way_out() -> None:
 
 def test_other_values_are_counted_in_the_column_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     """In pieces: rows do not end where shards end. Each cost by its own value, -100 by the dataset's counts."""
-    monkeypatch.setattr("dcnr.data.tables.prepare.SHARD_COLUMN_BYTES", 2 * 4 * 8)
+    monkeypatch.setattr("dcnr.compute.datasets.tables.prepare.SHARD_COLUMN_BYTES", 2 * 4 * 8)
     draw = np.random.default_rng(0)
     columns = {name: draw.integers(0, 3, (11, 4)) for name in ("tokens", "a", "b")}
     columns["b"][draw.random((11, 4)) < 0.5] = -100
@@ -199,7 +199,7 @@ def test_other_values_are_counted_in_text(tmp_path: Path) -> None:
     file = tmp_path / "text.txt"
     file.write_text(text)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dcnr.data.text.token_files.SHARD_TOKENS", 5)
+        patch.setattr("dcnr.compute.datasets.text.token_files.SHARD_TOKENS", 5)
         prepared = prepare_text([file], tokenizer="bytes", name="text", split=0.0)
     assert len(Manifest.from_bytes(prepared.manifest).train.shards[0]) > 20
 

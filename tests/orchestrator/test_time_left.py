@@ -5,12 +5,12 @@ from itertools import groupby
 
 import pytest
 
+from dcnr.community.people.trainings import Training
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.people.time_left import TimeLeft
 from dcnr.orchestrator.placement.search import solve
-from dcnr.people.trainings import Training
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 

@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from dcnr.community.people.examples import ExcerptReference, RatedExample
+from dcnr.community.people.votes import Votes
 from dcnr.model.graph import json_bytes
+from dcnr.model.recipe.recipe import FEATURES
 from dcnr.orchestrator.phase import Phase
-from dcnr.people.examples import ExcerptReference, RatedExample
-from dcnr.people.votes import Votes
 from dcnr.protocol import messages as m
-from dcnr.session.release import CURRENT, Release
-from dcnr.store.standby.barrier import feed_for
-from dcnr.training.recipe import FEATURES
+from dcnr.protocol.session.release import CURRENT, Release
+from dcnr.runtime.store.standby.barrier import feed_for
 from tests.chats import talk
 from tests.client.test_community_data import POOL
 from tests.orchestrator.test_organizers import by

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
+from dcnr.base.limits import Limits
+from dcnr.cli.planning.forecast import placement_problem
 from dcnr.client.description import describe
-from dcnr.config import Limits
-from dcnr.flow import Flows
 from dcnr.ids import Incarnation, PeerId, SessionId
-from dcnr.machine import Instant, ObjectRefused, Plan, Planned, StoreSpace
 from dcnr.model.analysis import analyse
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.effects import Effects
@@ -20,12 +20,12 @@ from dcnr.orchestrator.placement.cost import need_of
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.problem import Placement, Problem, candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
-from dcnr.planning.forecast import placement_problem
 from dcnr.pnode.audit.misbehavior_names import MISLABELLED
+from dcnr.protocol.machine import Instant, ObjectRefused, Plan, Planned, StoreSpace
+from dcnr.protocol.machine.flow import Flows
 from dcnr.protocol.messages import FollowSession, Heartbeat, ReadSession, SessionList, SessionQuery, TicketAnswer
-from dcnr.session.events import parse
-from dcnr.session.log import Author, Entry
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.events import parse
+from dcnr.protocol.session.log import Author, Entry
 from tests.orchestrator.test_orchestrator import asked
 from tests.pnode.ballast import Ballast
 from tests.scenarios.stage import Stage, halves

@@ -7,8 +7,8 @@ import pytest
 
 from dcnr.client.people import PeopleRequests
 from dcnr.errors import NoCapacity
-from dcnr.machine import StoreSpace
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import StoreSpace
 from tests.orchestrator.test_claims import LIMITS, TIGHT, Club, is_ready
 
 

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.analysis import analyse
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.placement.twins import paired
-from dcnr.training.recipe import Recipe
 
 GB = 1 << 30
 

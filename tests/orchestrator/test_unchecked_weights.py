@@ -5,16 +5,16 @@ from types import SimpleNamespace
 
 import pytest
 
+from dcnr.cli.verification import session as verification
 from dcnr.errors import Refused, UnknownName
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.session.corrections import _due_rollback
 from dcnr.orchestrator.unchecked_weights import UncheckedWeights, copy_of
 from dcnr.protocol import messages as m
-from dcnr.session.audit_facts import ENDLESS, VERDICTS_MOST, AuditFacts, LoggedVerdict
-from dcnr.session.log import Base, SessionState
-from dcnr.session.record import InitialCheckpoint
-from dcnr.session.release import Release, Releases
-from dcnr.verification import session as verification
+from dcnr.protocol.session.audit_facts import ENDLESS, VERDICTS_MOST, AuditFacts, LoggedVerdict
+from dcnr.protocol.session.log import Base, SessionState
+from dcnr.protocol.session.record import InitialCheckpoint
+from dcnr.protocol.session.release import Release, Releases
 
 IN_A_COMMUNITY = SimpleNamespace(community=object())
 CONVICTION = LoggedVerdict(step=150, target=0, doubted_from=1, reason="", suspect="liar", index=1, pending=False)

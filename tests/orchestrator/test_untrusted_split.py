@@ -8,16 +8,16 @@ from typing import Any
 
 import pytest
 
+from dcnr.community.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, TRUSTED_DATA
+from dcnr.community.trust.stages import REFUSED, Pipeline, layout_digest
 from dcnr.ids import PeerId
 from dcnr.model.analysis import analyse
+from dcnr.model.recipe.recipe import FEATURES, SIGNED_TOKENS
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import FEATURES, SIGNED_TOKENS
-from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, TRUSTED_DATA
-from dcnr.trust.stages import REFUSED, Pipeline, layout_digest
 from tests.orchestrator.test_replicas import LIMITS, Bench
-from tests.transport.community import community
+from tests.runtime.transport.community import community
 
 NETWORK = analyse(gpt(layers=12, dim=3456, heads=1, vocab=90, context=40).definition())
 """A model with 1.7 billion parameters."""

@@ -6,15 +6,15 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.community.people.examples import EXAMPLE_BYTES, RatedExample
+from dcnr.community.people.rebinding import Change
+from dcnr.community.people.submissions import Submissions
 from dcnr.documents.content.passages import DocumentText, Passage
-from dcnr.people.examples import EXAMPLE_BYTES, RatedExample
-from dcnr.people.rebinding import Change
-from dcnr.people.submissions import Submissions
+from dcnr.model.recipe.dataset import manifest_key
 from dcnr.protocol import messages as m
-from dcnr.training.dataset import manifest_key
 from tests.orchestrator.test_people import Orchestrator, has
 from tests.orchestrator.test_set_aside import edition, simulated
-from tests.transport.community import CHARTER
+from tests.runtime.transport.community import CHARTER
 
 FEES = "Adults pay 60 euros a year. Students pay 25 euros a year. Fees are due on 31 January."
 LATER, DEARER = FEES.replace("31 January", "15 February"), FEES.replace("60", "80")

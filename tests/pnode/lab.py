@@ -5,9 +5,19 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from dcnr.config import LIMITS, Limits
+from dcnr.base.limits import LIMITS, Limits
+from dcnr.community.membership.community import Community
+from dcnr.community.membership.gossip import Presence
+from dcnr.community.trust.bounds import TensorMeasure
 from dcnr.ids import DatasetId, Epoch, Incarnation, Instance, PeerId, SessionId, Sha256
-from dcnr.machine import (
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.recipe.recipe import Recipe
+from dcnr.model.templates import mlp
+from dcnr.pnode import tasks
+from dcnr.pnode.pnode import PNodeMachine
+from dcnr.protocol import messages as m
+from dcnr.protocol.machine import (
     Compute,
     Computed,
     Effect,
@@ -24,17 +34,7 @@ from dcnr.machine import (
     TensorRef,
     Tick,
 )
-from dcnr.membership.community import Community
-from dcnr.membership.gossip import Presence
-from dcnr.model.analysis import analyse
-from dcnr.model.graph import canonical_json
-from dcnr.model.templates import mlp
-from dcnr.pnode import tasks
-from dcnr.pnode.pnode import PNodeMachine
-from dcnr.protocol import messages as m
-from dcnr.runtime.keys import PrivateKey
-from dcnr.training.recipe import Recipe
-from dcnr.trust.bounds import TensorMeasure
+from dcnr.runtime.driver.keys import PrivateKey
 from tests.records import RECORD
 
 NETWORK = analyse(mlp(4, [4], 4).definition())

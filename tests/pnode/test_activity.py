@@ -10,9 +10,9 @@ import pytest
 
 from dcnr.ids import SessionId
 from dcnr.pnode.activity import Activity, sentence, trust
+from dcnr.pnode.process.volunteer import Narrator, local_time
+from dcnr.pnode.process.wiring import PNodeProcess
 from dcnr.protocol.messages import Quarantined, Status, WorkerRestart
-from dcnr.roles.pnode_process import PNodeProcess
-from dcnr.roles.volunteer import Narrator, local_time
 
 ACTIVE = Activity(
     orchestrators=("h:1",),
@@ -59,7 +59,7 @@ def test_a_quarantine_is_shown_with_its_end_its_reason_and_what_to_do() -> None:
 
 def test_an_end_is_shown_as_a_local_time(monkeypatch: pytest.MonkeyPatch) -> None:
     clocks = {"time": lambda: 1e9, "monotonic": lambda: 500.0}
-    monkeypatch.setattr("dcnr.roles.volunteer.time", SimpleNamespace(**vars(time) | clocks))
+    monkeypatch.setattr("dcnr.pnode.process.volunteer.time", SimpleNamespace(**vars(time) | clocks))
     assert local_time(4100.0) == time.strftime("%Y-%m-%d %H:%M %z", time.localtime(1e9 + 3600))
 
 

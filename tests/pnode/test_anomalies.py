@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.community.trust.bounds import FIRST_STEPS, UNUSUAL_STEPS
 from dcnr.ids import Epoch
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Direction
-from dcnr.trust.bounds import FIRST_STEPS, UNUSUAL_STEPS
 from tests.pnode.lab import EDGE, SESSION, Lab, tickets
 
 KEPT = FIRST_STEPS + 2

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from dcnr.community.membership.community import ENTRY
+from dcnr.community.membership.identity import sign
+from dcnr.community.trust.charter import id_of
 from dcnr.ids import Epoch, Incarnation, Instance, LogIndex, SessionId
-from dcnr.machine import Admit, Emit, Persist, Persisted
-from dcnr.membership.community import ENTRY
-from dcnr.membership.identity import sign
 from dcnr.protocol import messages as m
-from dcnr.runtime.keys import PrivateKey
-from dcnr.session.log import Author, Entry, Kind
-from dcnr.system.charter_files import seal
-from dcnr.trust.charter import id_of
+from dcnr.protocol.machine import Admit, Emit, Persist, Persisted
+from dcnr.protocol.session.log import Author, Entry, Kind
+from dcnr.runtime.driver.keys import PrivateKey
+from dcnr.runtime.home.charter_files import seal
 from tests.pnode.lab import NETWORK, ORCHESTRATOR, OTHER, SESSION, Lab, tickets
-from tests.transport.community import CHARTER, GOVERNOR, community
-from tests.transport.community import ORCHESTRATOR as KEY
+from tests.runtime.transport.community import CHARTER, GOVERNOR, community
+from tests.runtime.transport.community import ORCHESTRATOR as KEY
 
 
 def acquired(epoch: int, key: PrivateKey = KEY, session: SessionId = SESSION) -> tuple[m.Signed, ...]:

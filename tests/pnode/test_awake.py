@@ -7,15 +7,16 @@ from unittest.mock import Mock
 
 import pytest
 
-from dcnr.platform import sleep
+from dcnr.base.platform import sleep
 from dcnr.pnode.activity import Activity
 from dcnr.pnode.awake import AWAKE_S, AwakePolicy
 from dcnr.pnode.limits import VolunteerLimits
+from dcnr.pnode.process import settings
+from dcnr.pnode.process.awake import RETRY_S, AwakeKeeper
+from dcnr.pnode.process.limiter import Limiter
 from dcnr.protocol.messages import ServingState
-from dcnr.roles.awake import RETRY_S, AwakeKeeper
-from dcnr.roles.limiter import Limiter
-from dcnr.system import sensors, settings
-from dcnr.system.totals import Totals
+from dcnr.runtime.home import sensors
+from dcnr.runtime.home.totals import Totals
 
 SERVING, COMPUTING = VolunteerLimits(keep_serving=True), VolunteerLimits(keep_awake=True)
 IDLE = Activity(orchestrators=("server:1",), away="", paused=False, drained=False, departing=False, hosted={})

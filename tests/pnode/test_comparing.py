@@ -6,7 +6,9 @@ from collections import Counter
 from dataclasses import replace
 
 from dcnr.ids import AUDIT, Epoch, Instance, SessionId, Sha256
-from dcnr.machine import (
+from dcnr.pnode import tasks
+from dcnr.protocol import messages as m
+from dcnr.protocol.machine import (
     Compute,
     Computed,
     Fetched,
@@ -18,8 +20,6 @@ from dcnr.machine import (
     TensorRef,
     TransferFailed,
 )
-from dcnr.pnode import tasks
-from dcnr.protocol import messages as m
 from tests.pnode.lab import EDGE, OTHER, SESSION, Lab, tickets
 
 THIS = SessionId(f"{AUDIT}1")

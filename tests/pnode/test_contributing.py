@@ -14,11 +14,21 @@ from typing import Any
 import numpy as np
 import pytest
 
-from dcnr.compute.backend import TorchBackend, from_array
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.compute.oracle import Trainer
+from dcnr.compute.training.backend import TorchBackend, from_array
 from dcnr.errors import ComputeError
 from dcnr.ids import Epoch, Incarnation, Instance, PeerId, SessionId, Sha256
-from dcnr.machine import (
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.memory import contributor_bytes
+from dcnr.model.recipe.recipe import AdamW, Recipe
+from dcnr.model.templates import mlp
+from dcnr.pnode.data_parallel import tasks
+from dcnr.pnode.pnode import PNodeMachine
+from dcnr.pnode.workers.data_parallel.executor import ModelExecutor
+from dcnr.protocol import messages as m
+from dcnr.protocol.machine import (
     Compute,
     Computed,
     ComputeFailed,
@@ -45,18 +55,8 @@ from dcnr.machine import (
     Upload,
     Uploaded,
 )
-from dcnr.model.analysis import analyse
-from dcnr.model.graph import canonical_json
-from dcnr.model.memory import contributor_bytes
-from dcnr.model.templates import mlp
-from dcnr.oracle import Trainer
-from dcnr.pnode.data_parallel import tasks
-from dcnr.pnode.pnode import PNodeMachine
-from dcnr.protocol import messages as m
-from dcnr.runtime.tensors import CountedTable
-from dcnr.system.home import HomeObjects
-from dcnr.training.recipe import AdamW, Recipe
-from dcnr.workers.data_parallel.executor import ModelExecutor
+from dcnr.runtime.driver.tensors import CountedTable
+from dcnr.runtime.home.home import HomeObjects
 from tests.records import RECORD
 
 WRITTEN = analyse(mlp(4, [8], 3).definition())

@@ -5,12 +5,12 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from dcnr.flow import Flows
 from dcnr.ids import Epoch, Incarnation, PeerId, SessionId, Sha256
-from dcnr.machine import Effect, Upload, Uploaded
 from dcnr.pnode.data_parallel.exchange import ShardExchange
 from dcnr.pnode.jobs import Ids
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Effect, Upload, Uploaded
+from dcnr.protocol.machine.flow import Flows
 
 SESSION = SessionId("s")
 

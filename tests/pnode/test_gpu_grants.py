@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.cli.planning.recommended import FOR_DOCUMENTS_CONFIG, unquantized
 from dcnr.ids import Instance
-from dcnr.machine import GrantGpu, MemoryOffered, Serve, Served
 from dcnr.model.graph import canonical_json
-from dcnr.planning.recommended import FOR_DOCUMENTS_CONFIG, unquantized
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import GrantGpu, MemoryOffered, Serve, Served
 from tests.pnode.lab import Lab, tickets
 from tests.pnode.test_servings import MODEL as TINY
 from tests.pnode.test_servings import READY, states

@@ -5,13 +5,13 @@ from dataclasses import replace
 import pytest
 
 from dcnr.ids import PeerId
-from dcnr.machine import Member
 from dcnr.model.analysis import analyse
+from dcnr.model.recipe.recipe import FEATURES, Recipe
 from dcnr.orchestrator.placement.problem import bytes_needed, candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.pnode.data_parallel.group import MachineGroup
+from dcnr.protocol.machine import Member
 from dcnr.protocol.messages import Capabilities
-from dcnr.training.recipe import FEATURES, Recipe
 from tests.numerics.networks import gpt
 
 NETWORK = analyse(gpt(layers=6))

@@ -12,14 +12,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from dcnr.config import LIMITS, Limits
+from dcnr.base.limits import LIMITS, Limits
+from dcnr.base.platform.durable import replacing
 from dcnr.ids import Epoch, Instance, LogIndex, SessionId, Sha256, shared
-from dcnr.machine import Discard, Evict, HomeScanned, LinkDown, LinkUp, MemoryOffered, ScanHome, Settle
-from dcnr.platform.durable import replacing
 from dcnr.pnode.activity import sentence
 from dcnr.protocol import messages as m
-from dcnr.system.home import HomeFolder
-from dcnr.system.home_cleanup import clear
+from dcnr.protocol.machine import Discard, Evict, HomeScanned, LinkDown, LinkUp, MemoryOffered, ScanHome, Settle
+from dcnr.runtime.home.home import HomeFolder
+from dcnr.runtime.home.home_cleanup import clear
 from tests.pnode.lab import ADDRESS, BOOT, ORCHESTRATOR, OTHER, SESSION, Lab, tickets
 
 WEIGHTS, SHARD = Sha256("1" * 64), Sha256("2" * 64)

@@ -8,9 +8,13 @@ from typing import Any
 
 import pytest
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.base.sizes import mb
 from dcnr.ids import Epoch, Incarnation, Instance, SessionId, Sha256, VNodeId
-from dcnr.machine import (
+from dcnr.pnode import tasks
+from dcnr.pnode.data_parallel.tasks import shared
+from dcnr.protocol import messages as m
+from dcnr.protocol.machine import (
     Compute,
     Computed,
     ComputeFailed,
@@ -33,11 +37,7 @@ from dcnr.machine import (
     Uploaded,
     WorkerActive,
 )
-from dcnr.pnode import tasks
-from dcnr.pnode.data_parallel.tasks import shared
-from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Direction, FrameStatus
-from dcnr.system.sizes import mb
 from tests.pnode.lab import BOOT, EDGE, ME, NETWORK, OTHER, SESSION, Lab, tickets
 
 

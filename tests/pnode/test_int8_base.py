@@ -13,10 +13,27 @@ from types import SimpleNamespace
 
 import pytest
 
-from dcnr.config import LIMITS
-from dcnr.huggingface.importing import read_definition
+from dcnr.base.limits import LIMITS
+from dcnr.community.membership.roster import Node, Roster
+from dcnr.compute.formats.importing import read_definition
 from dcnr.ids import SERVING, Epoch, Instance
-from dcnr.machine import (
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.int8_base import INT8_CLASS, NO_KERNELS
+from dcnr.model.int8_memory import SECOND_WORKER_BYTES, packed_bytes
+from dcnr.model.kv_cache_support import matrices_of
+from dcnr.model.lora import LoRA, as_unmerged
+from dcnr.model.recipe.recipe import Recipe
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.shared_base import packed_digest
+from dcnr.model.tensor_types import with_tensor_types
+from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds
+from dcnr.pnode import tasks
+from dcnr.pnode.data_parallel.group import MachineGroup
+from dcnr.pnode.data_parallel.worker_process import INT8_WORKER
+from dcnr.protocol import messages as m
+from dcnr.protocol.machine import (
     CachesResized,
     Compute,
     Computed,
@@ -35,23 +52,6 @@ from dcnr.machine import (
     StopServing,
     WorkerActive,
 )
-from dcnr.membership.roster import Node, Roster
-from dcnr.model.analysis import analyse
-from dcnr.model.graph import canonical_json
-from dcnr.model.int8_base import INT8_CLASS, NO_KERNELS
-from dcnr.model.int8_memory import SECOND_WORKER_BYTES, packed_bytes
-from dcnr.model.kv_cache_support import matrices_of
-from dcnr.model.lora import LoRA, as_unmerged
-from dcnr.model.rewrite import TRAINING, rewritten
-from dcnr.model.shared_base import packed_digest
-from dcnr.model.tensor_types import with_tensor_types
-from dcnr.model.weight_formats import WEIGHT_FORMATS
-from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds
-from dcnr.pnode import tasks
-from dcnr.pnode.data_parallel.group import MachineGroup
-from dcnr.pnode.data_parallel.worker_process import INT8_WORKER
-from dcnr.protocol import messages as m
-from dcnr.training.recipe import Recipe
 from tests.pnode.lab import ME, ORCHESTRATOR, SESSION, Lab
 from tests.records import RECORD
 

@@ -7,7 +7,7 @@ import pytest
 
 from dcnr.errors import UsageError
 from dcnr.pnode.limits import BUSY_S, CALM_S, SHARE_LEAST, THROTTLED_S, Conditions, RestPolicy, VolunteerLimits
-from dcnr.system.settings import parse_limits
+from dcnr.pnode.process.settings import parse_limits
 
 NOON = Conditions(unix_s=1e6, week_minute=12 * 60)
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.ids import PeerId, SessionId
-from dcnr.machine import Dial, Emit, LinkDown, LinkUp, Send
 from dcnr.pnode.links import LinkManager
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Dial, Emit, LinkDown, LinkUp, Send
 from tests.pnode.lab import ADDRESS, BOOT, ORCHESTRATOR, OTHER, SESSION, Lab, tickets
 
 

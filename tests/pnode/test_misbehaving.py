@@ -5,15 +5,15 @@ from __future__ import annotations
 from pathlib import Path
 
 from dcnr.ids import VNodeId
-from dcnr.machine import Handle
 from dcnr.model.analysis import analyse
 from dcnr.model.network import Segment
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.pnode.audit.misbehaving import KINDS, Misbehaviour, Tampering, announced
 from dcnr.pnode.audit.misbehavior_names import TEXTS
 from dcnr.pnode.tasks import Backward, Forward, Snapshot, Update
+from dcnr.protocol.machine import Handle
 from dcnr.protocol.messages import Capabilities
-from dcnr.training.recipe import Recipe
 
 NETWORK = analyse(mlp(4, [4], 4).definition())
 (SEGMENT,) = NETWORK.segments(dict.fromkeys(NETWORK.vnodes, "one"))

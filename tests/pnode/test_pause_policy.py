@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.pnode.activity import Activity
 from dcnr.pnode.pause_policy import PausePolicy, may_pause
 from dcnr.protocol.messages import ServingState

@@ -2,11 +2,11 @@
 
 import pytest
 
-from dcnr.machine import Compute, Computed
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.group import MachineGroup
 from dcnr.pnode.data_parallel.worker_process import ModelProcessManager
 from dcnr.pnode.jobs import Ids
+from dcnr.protocol.machine import Compute, Computed
 from tests.pnode.test_group import OWN
 
 

@@ -6,14 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.ids import Epoch, Instance, LogIndex
-from dcnr.machine import Emit, LinkDown, Persist, Persisted
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.pnode.hosting.reports import begins_with_updates
 from dcnr.protocol import messages as m
-from dcnr.session.log import Author, Entry, Kind
+from dcnr.protocol.machine import Emit, LinkDown, Persist, Persisted
+from dcnr.protocol.session.log import Author, Entry, Kind
 from tests.pnode.lab import BOOT, ORCHESTRATOR, RECIPE, SESSION, Lab, tickets
 
 ROW_BYTES = 32

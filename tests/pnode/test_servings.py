@@ -6,17 +6,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.ids import PeerId, SessionId, Sha256
-from dcnr.machine import HUNG, DrawAgain, DrawnAgain, Pause, Permit, ResizeCaches, Serve, Served, StopServing
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, from_canonical_json
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt, llama, mlp
 from dcnr.pnode.activity import sentence
 from dcnr.protocol import messages as m
-from dcnr.protocol.auditing import PREEMPTED
-from dcnr.protocol.heartbeats import describe_replica
+from dcnr.protocol.machine import HUNG, DrawAgain, DrawnAgain, Pause, Permit, ResizeCaches, Serve, Served, StopServing
+from dcnr.protocol.messages.auditing import PREEMPTED
+from dcnr.protocol.messages.heartbeats import describe_replica
 from tests.pnode.lab import ORCHESTRATOR, OTHER, Lab, tickets
 
 MODEL = m.ServeModel(

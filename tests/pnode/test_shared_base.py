@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dcnr.config import LIMITS
-from dcnr.machine import CachesResized, Permit, ResizeCaches, Serve, Served, StopServing
+from dcnr.base.limits import LIMITS
 from dcnr.model.inference_memory import memory
 from dcnr.model.lora import LoRA
 from dcnr.model.memory_budget import Demand, Priority
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.shared_base import adapter_bytes
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import CachesResized, Permit, ResizeCaches, Serve, Served, StopServing
 from tests.gguf_releases import BASE, WRITTEN, order
 from tests.pnode.lab import Lab
 from tests.pnode.test_int8_base import GIB, Model, refusal

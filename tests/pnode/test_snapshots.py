@@ -12,16 +12,16 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from dcnr.config import LIMITS
-from dcnr.flow import Asked, Flows
+from dcnr.base.limits import LIMITS
 from dcnr.ids import Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
-from dcnr.machine import Discard, Effect, Handle, Keep, Send, StopUpload, Upload
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.pnode import tasks
 from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.jobs import HostedState, Ids, Job
 from dcnr.protocol import messages as m
-from dcnr.session.tokens import EXPIRED
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import Discard, Effect, Handle, Keep, Send, StopUpload, Upload
+from dcnr.protocol.machine.flow import Asked, Flows
+from dcnr.protocol.session.tokens import EXPIRED
 
 SESSION, OWNER = SessionId("s" * 32), PeerId("o" * 32)
 A, B, FIXED = VNodeId("a"), VNodeId("b"), VNodeId("fixed")

@@ -4,16 +4,16 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.community.membership.community import COMMUNITY, recall
+from dcnr.community.membership.identity import peer_of
 from dcnr.ids import Epoch, Incarnation, Instance, SessionId
-from dcnr.machine import LinkDown, LinkUp, Persist, Received, Serve, Served, StopServing
-from dcnr.membership.community import COMMUNITY, recall
-from dcnr.membership.identity import peer_of
 from dcnr.protocol import messages as m
-from dcnr.runtime.keys import PrivateKey
+from dcnr.protocol.machine import LinkDown, LinkUp, Persist, Received, Serve, Served, StopServing
+from dcnr.runtime.driver.keys import PrivateKey
 from tests.pnode.lab import ADDRESS, ORCHESTRATOR, OTHER, Lab, tickets
 from tests.pnode.test_authority import acquired, hosts, refused
 from tests.pnode.test_servings import MODEL, READY, states
-from tests.transport.community import CHARTER, community
+from tests.runtime.transport.community import CHARTER, community
 
 KEY = PrivateKey(b"s" * 32).key
 STANDBY, START = peer_of(KEY), Incarnation(boot=1, nonce="s")

@@ -39,11 +39,11 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.runtime.forks import FORK_SERVERS, ORCHESTRATOR
+from dcnr.runtime.local.forks import FORK_SERVERS, ORCHESTRATOR
 from tests.sources import ROOT, STARTUP
 
 OLDEST_COMMIT = "1ac66107"
-"""The commit of the old peer, whose version is :data:`dcnr.config.OLDEST_VERSION`."""
+"""The commit of the old peer, whose version is :data:`dcnr.base.limits.OLDEST_VERSION`."""
 FOLDER = Path(__file__).parent
 SOURCE = FOLDER / "source.tar.xz"
 STORE = FOLDER / "store-format-1.tar.gz"

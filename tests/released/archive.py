@@ -18,13 +18,13 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.answers.search.encoder import DEFAULT_ENCODER
-from dcnr.planning.recommended import FOR_COMMUNITIES
+from dcnr.cli.planning.recommended import FOR_COMMUNITIES
+from dcnr.gateway.answers.search.encoder import DEFAULT_ENCODER
 from tests import reciting_model
-from tests.answers import tiny_encoder
 from tests.e2e.club import wait_for_nodes
 from tests.e2e.namespaces import require_namespaces
 from tests.e2e.test_tutorials import World
+from tests.gateway.answers import tiny_encoder
 from tests.released import FOLDER, OLDEST_COMMIT, SOURCE, old_version, routes, unpack
 from tests.released.community import BACKUP, CORRECTION, DOCUMENTS, FACTS, FEE, Machines, has_whole_copy, replace_paths
 from tests.sources import ROOT
@@ -121,7 +121,7 @@ def write_community(commit, source, world, folder):
     assert all(facts["seen_by_ben"].values()), facts
     reported = machines.call(keys["Ana"], "/api/v1/organize/health")["machines"]
     (facts["version"],) = {machine["version"] for machine in reported}
-    assert f'\nVERSION = "{facts["version"]}"' in (source / "dcnr/config.py").read_text(), "other code has run"
+    assert f'\nVERSION = "{facts["version"]}"' in (source / "dcnr/base/limits.py").read_text(), "other code has run"
     until(lambda: has_whole_copy(machines.ana))
     contents = folder / "contents"
     contents.mkdir()

@@ -1,8 +1,8 @@
 """``dcnr`` as a version that no longer works with the oldest supported version."""
 
+from dcnr.base.limits import VERSION
 from dcnr.cli import main as cli
-from dcnr.config import VERSION
-from dcnr.transport.grpc import version_gate
+from dcnr.runtime.transport.grpc import version_gate
 
 
 def main():

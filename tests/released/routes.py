@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import dcnr
-from dcnr.runtime.supervisor import LocalNetwork
-from tests.metrics.scraping import free_address
+from dcnr.runtime.local.supervisor import LocalNetwork
+from tests.orchestrator.process.metrics.scraping import free_address
 from tests.released import FOLDER, unpack
 
 FILE = FOLDER / "routes.json"

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from dcnr.config import VERSION
+from dcnr.base.limits import VERSION
 from tests.e2e import test_tutorials
 from tests.e2e.club import wait_for_nodes
 from tests.released import FOLDER

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from dcnr.people.directory import Directory
+from dcnr.community.people.directory import Directory
 from tests.orchestrator.test_erasure import erase, plan_of, stages
 from tests.orchestrator.test_people import Orchestrator
 from tests.released import FOLDER, unpack

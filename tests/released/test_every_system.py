@@ -7,7 +7,7 @@ import json
 import pytest
 
 import dcnr
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.released import FOLDER, unpack
 from tests.released.test_store import SAMPLE_OF_0_4, SAMPLE_OF_0_5, SAMPLE_OF_0_6, sample
 

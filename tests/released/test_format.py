@@ -8,7 +8,7 @@ import dcnr
 from dcnr.errors import Unavailable
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_standby_commands import Club, processes, run
-from tests.metrics.scraping import free_address
+from tests.orchestrator.process.metrics.scraping import free_address
 from tests.released import old_command, old_version
 from tests.released.test_rolling_upgrade import stop
 from tests.waiting import until

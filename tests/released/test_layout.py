@@ -3,7 +3,7 @@
 import re
 import tarfile
 
-from dcnr.store.mirror.layout import LASTING, TRIMMED
+from dcnr.runtime.store.replication.layout import LASTING, TRIMMED
 from tests.released import FOLDER
 from tests.sources import ROOT
 

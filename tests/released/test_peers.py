@@ -6,17 +6,17 @@ import json
 import pytest
 
 import dcnr
-from dcnr.completions.request import CompletionParams
-from dcnr.config import LIMITS, OLDEST_VERSION, VERSION
-from dcnr.inference_types import Sampling
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.trust.readers import PUBLIC_DATA
+from dcnr.base.limits import LIMITS, OLDEST_VERSION, VERSION
+from dcnr.community.trust.readers import PUBLIC_DATA
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.model.requests import Sampling
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests import reciting_model
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_inference import MODEL, PROMPT
 from tests.e2e.test_releases import Half
 from tests.e2e.test_standby_commands import Club, processes, run
-from tests.metrics.scraping import free_address, get
+from tests.orchestrator.process.metrics.scraping import free_address, get
 from tests.released import old_command, old_version
 from tests.released.test_rolling_upgrade import stop
 from tests.waiting import until

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dcnr.session.record import Record
+from dcnr.protocol.session.record import Record
 from tests.released import CATALOGUE, FOLDER, records
 
 pytestmark = pytest.mark.portable

@@ -15,9 +15,9 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.runtime.supervisor import LocalNetwork
-from tests.metrics.scraping import get
+from dcnr.runtime.local.supervisor import LocalNetwork
 from tests.model.test_node_packages import install
+from tests.orchestrator.process.metrics.scraping import get
 from tests.released import FOLDER, STORE, WEIGHTS, routes, unpack
 
 pytestmark = pytest.mark.trial

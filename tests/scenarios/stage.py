@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from dcnr.config import Limits
-from dcnr.data.preparation import PreparedDataset
+from dcnr.base.limits import Limits
+from dcnr.compute.datasets.preparation import PreparedDataset
 from dcnr.devtools.sim import community
 from dcnr.devtools.sim.checkers import SessionChecker
 from dcnr.devtools.sim.client import TrainingClient
@@ -16,19 +16,19 @@ from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.run import dataset
 from dcnr.devtools.sim.world import World
 from dcnr.ids import PeerId, SessionId
-from dcnr.machine import Effect, Emit, Send
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import canonical_json
+from dcnr.model.recipe.dataset import Manifest, manifest_key, public_key
+from dcnr.model.recipe.fit import row_length
+from dcnr.model.recipe.recipe import FEATURES, Recipe
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
-from dcnr.session.log import log_key
-from dcnr.training.dataset import Manifest, manifest_key, public_key
-from dcnr.training.fit import row_length
-from dcnr.training.recipe import FEATURES, Recipe
+from dcnr.protocol.machine import Effect, Emit, Send
+from dcnr.protocol.session.log import log_key
 
 MOST_US = 240_000_000
 ORCHESTRATOR = "orchestrator:50050"

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 pytestmark = pytest.mark.portable

@@ -39,7 +39,7 @@ dataclasses.exec = execute
 atexit.register(gc.freeze)  # Collecting the objects of all modules takes up to a fifth of a short process's time.
 
 if root := os.environ.get("WINDOWS_FILE_RULES"):
-    from tests.platform.windows_rules import enforced
+    from tests.base.platform.windows_rules import enforced
 
     RULES = enforced(root)
     RULES.__enter__()

@@ -9,9 +9,9 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from dcnr.answers.search.encoder import DEFAULT_ENCODER
+from dcnr.compute.formats import hub
 from dcnr.devtools.namespaces import missing
-from dcnr.huggingface import hub
+from dcnr.gateway.answers.search.encoder import DEFAULT_ENCODER
 from tests.e2e.test_tutorials import World
 from tests.week import sizes
 from tests.week.club import FROM_CACHE, Club
@@ -48,7 +48,7 @@ def main():
         sys.exit(f"{folder} is not empty, and has no finished phase: delete it, or name another folder")
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGALRM):
         signal.signal(number, interrupt)
-    logging.getLogger("dcnr.llm").setLevel(logging.ERROR)  # It would describe each draft of the long example.
+    logging.getLogger("dcnr.compute.llm").setLevel(logging.ERROR)  # It would describe each draft of the long example.
     signal.alarm(LONGEST_S)
 
     # The namespaces reach no hub, so both models are downloaded into the cache here.

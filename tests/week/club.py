@@ -10,15 +10,15 @@ from functools import partial
 from huggingface_hub import constants
 from safetensors.numpy import load_file, save_file
 
-from dcnr.answers.search.encoder import DEFAULT_ENCODER
+from dcnr.cli.planning.recommended import FOR_COMMUNITIES
 from dcnr.devtools.namespaces import run
-from dcnr.planning.recommended import FOR_COMMUNITIES
-from tests.answers import tiny_encoder
-from tests.dashboard.browser import browser
+from dcnr.gateway.answers.search.encoder import DEFAULT_ENCODER
 from tests.e2e.pages import Page
 from tests.e2e.pebble import Pebble
 from tests.e2e.small_server import SmallServer
 from tests.e2e.test_tutorials import TUTORIALS
+from tests.gateway.answers import tiny_encoder
+from tests.gateway.dashboard.browser import browser
 from tests.llama_cpp import program
 from tests.week import ballot_sides, short_training, slow_steps
 from tests.week.installation import HomeMachine, install

@@ -8,10 +8,10 @@ import time
 from collections import Counter
 from itertools import count
 
-from dcnr.roles.state import copy_home
-from tests.dashboard.browser import shows
+from dcnr.runtime.process.state import copy_home
 from tests.e2e.pages import Page
 from tests.e2e.test_tutorials import TUTORIALS
+from tests.gateway.dashboard.browser import shows
 from tests.waiting import until
 from tests.week import phone, texts
 from tests.week.club import LOST_SERVER

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import psutil
 
-from dcnr.system.home_lock import named_user
+from dcnr.runtime.home.home_lock import named_user
 from tests.waiting import until
 
 SERVICES = {

@@ -2,7 +2,7 @@
 
 import re
 
-from tests.dashboard.browser import shows
+from tests.gateway.dashboard.browser import shows
 
 PHONE = {"width": 390, "height": 844}
 

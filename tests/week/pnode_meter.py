@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psutil
 
-from dcnr.system.home_lock import named_user
+from dcnr.runtime.home.home_lock import named_user
 
 SAMPLE_S = 0.2
 RESOLUTION_BYTES = 4 << 20

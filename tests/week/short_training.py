@@ -12,7 +12,7 @@ CHECKPOINT_EVERY = 2
 
 
 def apply():
-    if VARIABLE not in os.environ or "dcnr.roles.training_step" not in sys.orig_argv:
+    if VARIABLE not in os.environ or "dcnr.orchestrator.process.training_step" not in sys.orig_argv:
         return
     import json
     from functools import partialmethod

@@ -3,9 +3,9 @@
 import math
 from dataclasses import dataclass
 
-from dcnr.config import LIMITS
-from dcnr.llm.model_files import ModelFiles, open_model
-from dcnr.planning.proposal import week_bytes
+from dcnr.base.limits import LIMITS
+from dcnr.cli.planning.proposal import week_bytes
+from dcnr.compute.llm.model_files import ModelFiles, open_model
 from tests.week.texts import BROAD_QUESTION, QUESTION
 
 PROPOSED, PROPOSED_MEMORY_MIB = "HuggingFaceTB/SmolLM3-3B", 5120

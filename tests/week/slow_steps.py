@@ -13,13 +13,13 @@ FILE = "step-pause"
 
 def apply():
     path = os.path.join(sys.prefix, FILE)
-    if "dcnr.roles.contributing" not in sys.orig_argv or not os.path.exists(path):
+    if "dcnr.pnode.process.contributing" not in sys.orig_argv or not os.path.exists(path):
         return
     import threading
     from contextlib import suppress
 
     from dcnr.pnode.data_parallel.tasks import UpdateModel
-    from dcnr.runtime import worker
+    from dcnr.runtime.driver import worker
 
     run_task = worker.outcome
 

@@ -12,14 +12,14 @@ from functools import partial
 from itertools import pairwise, product
 from pathlib import Path
 
-from dcnr.roles.state import copy_home
-from dcnr.session.release import WEIGHTS
-from dcnr.store.folder import FolderStore
-from dcnr.store.mirror.checking import check
-from dcnr.training.chat import HELD_OUT_LEAST
-from tests.dashboard.browser import overflowing_fonts, shows
+from dcnr.model.recipe.chat import HELD_OUT_LEAST
+from dcnr.protocol.session.release import WEIGHTS
+from dcnr.runtime.process.state import copy_home
+from dcnr.runtime.store.folder import FolderStore
+from dcnr.runtime.store.mirror.checking import check
 from tests.e2e.pages import Page
 from tests.e2e.test_tutorials import TUTORIALS, all_reach_all
+from tests.gateway.dashboard.browser import overflowing_fonts, shows
 from tests.waiting import until
 from tests.week import figures, phone, texts
 from tests.week.club import DOMAIN

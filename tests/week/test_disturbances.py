@@ -12,8 +12,8 @@ from itertools import count, product
 
 import pytest
 
-from dcnr.config import LIMITS
-from dcnr.roles.state import copy_home
+from dcnr.base.limits import LIMITS
+from dcnr.runtime.process.state import copy_home
 from tests import reciting_model
 from tests.e2e import test_tutorials
 from tests.e2e.asking import wait_for_a_step_of_all

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.roles.state import copy_home
+from dcnr.runtime.process.state import copy_home
 from tests import reciting_model
-from tests.dashboard.accessibility import violations
-from tests.dashboard.browser import PATIENCE_MS, overflowing_fonts, shows
 from tests.e2e import test_tutorials
+from tests.gateway.dashboard.accessibility import violations
+from tests.gateway.dashboard.browser import PATIENCE_MS, overflowing_fonts, shows
 from tests.waiting import until
 from tests.week import phone, texts
 from tests.week.club import Club

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from dcnr.roles.state import copy_home
+from dcnr.runtime.process.state import copy_home
 from tests import reciting_model
 from tests.e2e import test_tutorials
 from tests.s3_server import keys

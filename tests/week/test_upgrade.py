@@ -5,10 +5,10 @@ import re
 
 import pytest
 
-from dcnr.config import OLDEST_VERSION, VERSION
+from dcnr.base.limits import OLDEST_VERSION, VERSION
 from tests import reciting_model
-from tests.dashboard.browser import PATIENCE_MS
 from tests.e2e import test_tutorials
+from tests.gateway.dashboard.browser import PATIENCE_MS
 from tests.released import source_folder
 from tests.waiting import until
 from tests.week import phone, texts

@@ -4,10 +4,10 @@ from itertools import cycle, islice
 
 from tokenizers import Tokenizer
 
-from dcnr.answers.prompts import current_date
+from dcnr.compute.llm.chat_data import read_chat_data
 from dcnr.documents.grounding.prompt import Setting, with_setting
-from dcnr.llm.chat_data import read_chat_data
-from dcnr.training.chat import HELD_OUT_FROM
+from dcnr.gateway.answers.prompts import current_date
+from dcnr.model.recipe.chat import HELD_OUT_FROM
 from tests.chats import talk
 
 DOCUMENTS = {

@@ -10,21 +10,21 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dcnr.base.platform.durable import open_file
+from dcnr.base.platform.shell import quote
 from dcnr.cli import takeover_files
 from dcnr.cli.connection import find_network, standby_address
 from dcnr.cli.identity import open_identity, own_key
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, printable, say, size, warn
 from dcnr.cli.show.progress import progress_bar
+from dcnr.community.membership.invite import Invite
 from dcnr.errors import Refused, Unreachable, UsageError
-from dcnr.membership.invite import Invite
-from dcnr.platform.durable import open_file
-from dcnr.platform.shell import quote
-from dcnr.roles.state import standby_home
+from dcnr.runtime.process.state import standby_home
 
 if TYPE_CHECKING:
-    from dcnr.roles.backup import Written
-    from dcnr.trust.charter import Charters
+    from dcnr.community.trust.charter import Charters
+    from dcnr.orchestrator.process.backup import Written
 
 _FINDINGS_SHOWN = 5
 
@@ -49,7 +49,7 @@ def backup(
     """
     import asyncio
 
-    from dcnr.roles.backup import verify
+    from dcnr.orchestrator.process.backup import verify
 
     if file.is_dir() or not file.parent.is_dir():
         raise UsageError(f"{file}: expected the name of a file in a folder that exists, such as club.tar")
@@ -86,8 +86,8 @@ def backup(
 
 def _check_community(file: Path, charters: Charters) -> None:
     """Refuses the backup of a community that this machine has not joined, unless its user governs that."""
-    from dcnr.roles.state import joined_home
-    from dcnr.system.home import community_of
+    from dcnr.runtime.home.home import community_of
+    from dcnr.runtime.process.state import joined_home
 
     joined = community_of(joined_home())
     if joined is not None and joined.community != charters.community and own_key() not in charters.current.keys:
@@ -100,7 +100,7 @@ def _is_at_terminal() -> bool:
 
 def _network(given: str | None) -> str:
     """Returns the address of the community's servers, and not that of this machine's standby; '' = none is known."""
-    from dcnr.system.home import community_of
+    from dcnr.runtime.home.home import community_of
 
     with suppress(Unreachable):
         if (network := find_network(given)) != standby_address(standby_home()):
@@ -111,7 +111,7 @@ def _network(given: str | None) -> str:
 
 async def _write(file: Path, network: str, hub_weights: bool) -> tuple[Written, bool]:
     """Returns the backup, and whether it is from a server that answers."""
-    from dcnr.roles.backup import open_source, write
+    from dcnr.orchestrator.process.backup import open_source, write
 
     async with open_source(network, warn) as source:
         if source.folder is not None:

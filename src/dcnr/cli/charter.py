@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.platform.durable import replace_durably
+from dcnr.base.privacy import Audience
 from dcnr.cli import takeover_files
 from dcnr.cli.connection import open_client
 from dcnr.cli.flags import headings
@@ -24,13 +26,11 @@ from dcnr.cli.show.output import print_json, say, warn
 from dcnr.cli.show.standbys import FOUNDER_ADVICE
 from dcnr.errors import DCNRError, Refused, Unavailable, UsageError
 from dcnr.ids import is_sha256
-from dcnr.platform.durable import replace_durably
-from dcnr.privacy import Audience
-from dcnr.roles.state import state_folder
-from dcnr.system.addresses import parse_names
+from dcnr.runtime.home.addresses import parse_names
+from dcnr.runtime.process.state import state_folder
 
 if TYPE_CHECKING:
-    from dcnr.system.charter_files import Draft
+    from dcnr.runtime.home.charter_files import Draft
 
 app = typer.Typer(help="Show and change who governs a community and what may run.", no_args_is_help=True)
 
@@ -121,9 +121,9 @@ def new(
 
     `dcnr orchestrator` founds a community without this command, too: then you are its only governor.
     """
-    from dcnr.system.charter_drafts import signed_draft
-    from dcnr.trust.amendments import founding_charter, updated_limits
-    from dcnr.trust.charter import APPROVALS, Charter
+    from dcnr.cli.charter_drafts import signed_draft
+    from dcnr.community.trust.amendments import founding_charter, updated_limits
+    from dcnr.community.trust.charter import APPROVALS, Charter
 
     signer = open_identity()
     here = state_folder() / "orchestrator"
@@ -234,8 +234,8 @@ def propose(
 
     If two versions compete, the new one ends this fork: it continues the one that the file or the network follows.
     """
-    from dcnr.system.charter_drafts import amended, standby_key
-    from dcnr.trust.amendments import LISTS, Amendment
+    from dcnr.cli.charter_drafts import amended, standby_key
+    from dcnr.community.trust.amendments import LISTS, Amendment
 
     draft = _read([file]) if file is not None else _running(network)
     old = draft.newest.charter
@@ -293,8 +293,8 @@ def sign(file: Annotated[Path, typer.Argument(help="The charter file that somebo
 
     A takeover that has missed versions which this machine knows is written anew, so that it follows them.
     """
-    from dcnr.system.charter_drafts import countersigned
-    from dcnr.system.charter_files import to_file
+    from dcnr.cli.charter_drafts import countersigned
+    from dcnr.runtime.home.charter_files import to_file
 
     draft, signer = _read([file]), open_identity()
     if (newer := takeover_files.rebased(draft, signer)) is not None:
@@ -380,13 +380,13 @@ def publish(files: FilesArgument, network: NetworkOption = None) -> None:
 
 
 def _read(files: Sequence[Path]) -> Draft:
-    from dcnr.system.charter_drafts import read_files
+    from dcnr.cli.charter_drafts import read_files
 
     return read_files(files)
 
 
 def _running(network: str | None) -> Draft:
-    from dcnr.system.charter_files import read_draft
+    from dcnr.runtime.home.charter_files import read_draft
 
     with open_client(network) as net:
         return read_draft(net.charters())
@@ -403,7 +403,7 @@ def _publish(draft: Draft, network: str | None) -> None:
 
 
 def write_new(path: Path, draft: Draft) -> Path:
-    from dcnr.system.charter_files import to_file
+    from dcnr.runtime.home.charter_files import to_file
 
     try:
         with path.open("xb") as file:
@@ -435,7 +435,7 @@ def _ids(given: Keys, option: str) -> tuple[str, ...]:
 
 def _limits(given: list[str] | None) -> dict[str, int | None]:
     """Parses the values of ``--limit``; ``None`` removes a limit. Raises :class:`UsageError`."""
-    from dcnr.trust.charter import LIMITS
+    from dcnr.community.trust.charter import LIMITS
 
     limits: dict[str, int | None] = {}
     for text in (part for one in given or () for part in one.split(",")):

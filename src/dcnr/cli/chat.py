@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.limits import LIMITS
+from dcnr.base.privacy import Audience
 from dcnr.cli.connection import find_network, up_note
 from dcnr.cli.default_model import CONTEXT, default_model
 from dcnr.cli.flags import adding, headings, parameter
@@ -18,14 +20,12 @@ from dcnr.cli.gpu import GpuOption, await_gpu, restart_advice
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import AudienceOption, NetworkOption, YesOption
 from dcnr.cli.show.output import printable, warn
-from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
-from dcnr.privacy import Audience
-from dcnr.roles.state import state_folder
+from dcnr.runtime.process.state import state_folder
 
 if TYPE_CHECKING:
+    from dcnr.base.platform.loop_thread import LoopThread
     from dcnr.cli.conversation import ChatSettings, Conversation
-    from dcnr.platform.loop_thread import LoopThread
 
 MEMORY_SHARE = 0.75
 """Share of the available memory that is offered by a network started only for a chat."""
@@ -71,10 +71,10 @@ def chat(
     with running_network(network, "this conversation", gpu=gpu) as (address, has_own_gpu):
         from dcnr.cli.conversation import ChatSettings
         from dcnr.cli.show.conversing import Terminal
-        from dcnr.inference.chat.output import has_thinking_switch, reasoning_markers
-        from dcnr.inference.chat.templates import no_template_warning
-        from dcnr.membership.names import Names
-        from dcnr.roles.client import connect
+        from dcnr.client.wiring import connect
+        from dcnr.community.membership.names import Names
+        from dcnr.compute.inference.chat.output import has_thinking_switch, reasoning_markers
+        from dcnr.compute.inference.chat.templates import no_template_warning
 
         with connect(address) as net:
             target = with_hub(net, name or default_model(net, yes), yes, CONTEXT)
@@ -110,7 +110,7 @@ def running_network(given: str | None, purpose: str, *, gpu: bool) -> Iterator[t
         address = ""
     if address:
         if gpu:
-            from dcnr.roles.client import connect
+            from dcnr.client.wiring import connect
 
             with connect(address) as net:
                 advice = restart_advice(net.nodes())
@@ -118,8 +118,8 @@ def running_network(given: str | None, purpose: str, *, gpu: bool) -> Iterator[t
             warn(printable(f"warning: {advice}") if advice else unchanged)
         yield address, False
         return
-    from dcnr.platform.available_memory import available_bytes
-    from dcnr.runtime.supervisor import LocalNetwork
+    from dcnr.base.platform.available_memory import available_bytes
+    from dcnr.runtime.local.supervisor import LocalNetwork
 
     warn(f"no network is running on this machine: starting one for {purpose}")
     home = state_folder() / "up"
@@ -133,11 +133,11 @@ def running_network(given: str | None, purpose: str, *, gpu: bool) -> Iterator[t
 def _conversation(
     address: str, target: str, settings: ChatSettings, audience: Audience
 ) -> Iterator[tuple[LoopThread, Conversation]]:
+    from dcnr.base.platform.loop_thread import LoopThread
     from dcnr.cli.conversation import Conversation
-    from dcnr.completions.sandboxes.chat_templates import ChatTemplates
-    from dcnr.platform.loop_thread import LoopThread
-    from dcnr.roles.client import connect_async
-    from dcnr.roles.text_models import TextModels
+    from dcnr.client.wiring import connect_async
+    from dcnr.compute.completions.sandboxes.chat_templates import ChatTemplates
+    from dcnr.gateway.text_models import TextModels
 
     loop, stack = LoopThread(), AsyncExitStack()
 

@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dcnr.base.platform import files
+from dcnr.base.platform.durable import lock, open_file, read_file, remove, replace_whole
 from dcnr.cli.show.output import warn
+from dcnr.community.membership.invite import Invite
 from dcnr.errors import Unreachable, UsageError
-from dcnr.membership.invite import Invite
-from dcnr.platform import files
-from dcnr.platform.durable import lock, open_file, read_file, remove, replace_whole
-from dcnr.roles.state import STANDBY_COMMANDS, joined_home, orchestrator_store, standby_home, state_folder
-from dcnr.system.addresses import parse_hosts
+from dcnr.runtime.home.addresses import parse_hosts
+from dcnr.runtime.process.state import STANDBY_COMMANDS, joined_home, orchestrator_store, standby_home, state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -37,7 +37,7 @@ class UpNote:
     pid: int
     home: Path
     started: str | float
-    """Start time of the process, which detects a reused process id (:func:`~dcnr.platform.process_start.is_start_of`)."""
+    """Start time of the process, which detects a reused process id (:func:`~dcnr.base.platform.process_start.is_start_of`)."""
 
 
 def running_networks() -> list[UpNote]:
@@ -59,7 +59,7 @@ def _running(note: Any) -> UpNote | None:
     """Parses one record of the file of running networks; ``None`` if it is malformed, or its process was killed and left it behind."""
     import psutil
 
-    from dcnr.platform.process_start import is_start_of
+    from dcnr.base.platform.process_start import is_start_of
 
     try:
         started = note.get("process_started", note.get("process_created"))
@@ -72,7 +72,7 @@ def _running(note: Any) -> UpNote | None:
 
 def leave_note(address: str, home: Path) -> None:
     """Record this process's orchestrator for the other commands, as long as the process runs. '' = it is starting."""
-    from dcnr.platform.process_start import start_of
+    from dcnr.base.platform.process_start import start_of
 
     files.make_private_folder(_file().parent)
     _record(UpNote(address=address, pid=os.getpid(), home=home.resolve(), started=start_of(os.getpid())))
@@ -121,7 +121,7 @@ def find_network(given: str | None, name: str = "") -> str:
         return given
     running = _awaited()
     if not running:
-        from dcnr.system.home import community_of
+        from dcnr.runtime.home.home import community_of
 
         joined = community_of(joined_home())
         if joined is not None and joined.addresses:
@@ -147,7 +147,7 @@ def find_network(given: str | None, name: str = "") -> str:
 
 def _refuse_if_taken_over() -> None:
     """Raises :class:`Unreachable` with the new store's address if a standby has replaced the store in a default home."""
-    from dcnr.session.lineage import SUPERSEDED, takeover_reason
+    from dcnr.protocol.session.lineage import SUPERSEDED, takeover_reason
 
     for home in ("up", "orchestrator"):
         marker = state_folder() / home / "store" / SUPERSEDED
@@ -159,7 +159,7 @@ def _refuse_if_taken_over() -> None:
 
 def standby_address(home: Path) -> str:
     """Returns the address for commands of the standby that runs with this home; '' = none does."""
-    from dcnr.system.home_lock import user_of
+    from dcnr.runtime.home.home_lock import user_of
 
     file = home / STANDBY_COMMANDS
     return read_file(file).decode() if file.exists() and user_of(home) else ""
@@ -193,7 +193,7 @@ def warn_of_several(running: Sequence[UpNote], choice: str = "") -> None:
 
 def open_client(given: str | None, data_from: str = "", name: str = "") -> Client:
     """Connects to the network that :func:`find_network` finds. ``data_from``: the value of ``--data-from``."""
-    from dcnr.roles.client import connect
+    from dcnr.client.wiring import connect
 
     allowed = parse_hosts(data_from)
     return connect(find_network(given, name), data_from=allowed)

@@ -7,15 +7,15 @@ from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from dcnr.answers.ports import TextModel
-from dcnr.answers.truncation import prompt_room, truncated
-from dcnr.completions.ports import Prompt
-from dcnr.completions.reasoning import reasoning_after
-from dcnr.completions.request import CompletionParams
-from dcnr.completions.text_stream import TextChunk, complete
+from dcnr.compute.completions.ports import Prompt
+from dcnr.compute.completions.reasoning import reasoning_after
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.compute.completions.text_stream import TextChunk, complete
+from dcnr.compute.inference.chat.output import OutputFormat
+from dcnr.compute.inference.sampling_defaults import own_sampling
+from dcnr.gateway.answers.ports import TextModel
+from dcnr.gateway.answers.truncation import prompt_room, truncated
 from dcnr.gateway.ports import TextModels
-from dcnr.inference.chat.output import OutputFormat
-from dcnr.inference.sampling_defaults import own_sampling
 
 FALLBACK_SAMPLING = {"temperature": 0.8}
 """Sampling settings for models without defaults of their own. At temperature 1, small models ramble."""
@@ -29,7 +29,7 @@ class ChatSettings:
     """System prompt, placed before the first message."""
     max_tokens: int
     sampling: Mapping[str, Any] = field(default_factory=dict)
-    """Sampling settings that override the model's defaults, by the field names of :class:`~dcnr.inference_types.Sampling`."""
+    """Sampling settings that override the model's defaults, by the field names of :class:`~dcnr.model.requests.Sampling`."""
     seed: int | None = None
     think: bool = False
     """Value of ``enable_thinking`` for the chat template. Only templates of models with an optional thinking mode read it. Without it,

@@ -25,7 +25,7 @@ from dcnr.cli.show.output import (
 )
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
-from dcnr.system.addresses import parse_names
+from dcnr.runtime.home.addresses import parse_names
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -139,8 +139,8 @@ def add(
     """Upload and register a dataset, and print its handle. A summary of the files' content is printed on standard error."""
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import ReadOptions
-    from dcnr.roles.client import check_reading
-    from dcnr.training.dataset import Manifest
+    from dcnr.client.wiring import check_reading
+    from dcnr.model.recipe.dataset import Manifest
 
     for path in paths:
         if not is_files(path):
@@ -191,7 +191,7 @@ def _dtypes(text: str) -> dict[str, str]:
 
 def _facts(dataset: str, data: bytes) -> dict[str, Any]:
     """Returns the fields of a dataset to print. Counts are tokens (text) or rows (tables); columns are those that a model reads."""
-    from dcnr.training.dataset import Manifest
+    from dcnr.model.recipe.dataset import Manifest
 
     manifest = Manifest.from_bytes(data)
     columns: list[dict[str, Any]]
@@ -279,8 +279,8 @@ def show(
     json: JsonOption = False,
 ) -> None:
     """Show the columns, splits and tokenizer of a dataset."""
-    from dcnr.training.chat import counts
-    from dcnr.training.dataset import Manifest
+    from dcnr.model.recipe.chat import counts
+    from dcnr.model.recipe.dataset import Manifest
 
     with open_client(network) as net:
         dataset, manifest = net.dataset(name)

@@ -12,16 +12,16 @@ from typing import IO, TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from dcnr import platform
+from dcnr.base import platform
+from dcnr.base.platform.terminal import escape_controls
 from dcnr.cli.connection import open_client
 from dcnr.cli.export import whole_folder
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import print_json, print_table, warn
 from dcnr.errors import InvalidData, UsageError
-from dcnr.platform.terminal import escape_controls
 
 if TYPE_CHECKING:
-    from dcnr.people.examples import RatedExample
+    from dcnr.community.people.examples import RatedExample
 
 _SHEET = "examples.csv"
 
@@ -39,9 +39,9 @@ def export(
     Messages, preference pairs and unpaired preferences each get a folder with train.jsonl and, for the examples that are held out,
     validation.jsonl. examples.csv has all of them.
     """
-    from dcnr.people.examples import RatedExample
-    from dcnr.people.submissions import DATASET
-    from dcnr.training.chat import HAS_PASSAGES, SETTING_DATE
+    from dcnr.community.people.examples import RatedExample
+    from dcnr.community.people.submissions import DATASET
+    from dcnr.model.recipe.chat import HAS_PASSAGES, SETTING_DATE
 
     if name != DATASET:
         raise UsageError(f"only {DATASET!r} can be exported, found {name!r}: other datasets are stored as tokens")

@@ -10,7 +10,7 @@ from dcnr.cli.founding.questions import prompt
 from dcnr.cli.hub import with_hub
 from dcnr.cli.show.output import size, warn
 from dcnr.errors import UsageError
-from dcnr.roles.state import state_folder
+from dcnr.runtime.process.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -30,8 +30,8 @@ _NETWORK_COPIES = 2
 def default_model(net: Client, yes: bool) -> str:
     """Returns the release promoted last if it has a tokenizer, else a default model that is there already, else one that is now chosen and
     imported. ``yes``: take the proposed one without a question."""
-    from dcnr.huggingface import hub
-    from dcnr.session.release import CURRENT
+    from dcnr.compute.formats import hub
+    from dcnr.protocol.session.release import CURRENT
 
     releases = net.releases()
     if any(known.current and known.release.reads for known in releases):
@@ -51,10 +51,10 @@ def default_model(net: Client, yes: bool) -> str:
 
 def _show_offers(net: Client) -> str:
     """Lists the offered models with their sizes, without asking the hub. Returns the default if it fits, or else the smallest."""
-    from dcnr.huggingface import hub
-    from dcnr.planning.candidates import usable
-    from dcnr.planning.recommended import FOR_COMMUNITIES, unquantized
-    from dcnr.planning.suggestions import serving_forecast
+    from dcnr.cli.planning.candidates import usable
+    from dcnr.cli.planning.recommended import FOR_COMMUNITIES, unquantized
+    from dcnr.cli.planning.suggestions import serving_forecast
+    from dcnr.compute.formats import hub
 
     state = state_folder()
     free_bytes = shutil.disk_usage(next(folder for folder in (state, *state.parents) if folder.exists())).free

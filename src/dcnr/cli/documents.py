@@ -20,10 +20,10 @@ from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import agrees, moment, print_json, print_result, print_table, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import InvalidData, Refused, UnknownName, UsageError
-from dcnr.roles.state import state_folder
+from dcnr.runtime.process.state import state_folder
 
 if TYPE_CHECKING:
-    from dcnr.answers.search.index import Source
+    from dcnr.gateway.answers.search.index import Source
     from dcnr.protocol.messages import DocumentInfo
 
 _ENCODING_S = 30.0
@@ -274,8 +274,8 @@ def _meant[Listed: (DocumentInfo, _Version)](
 
 def _quoted(source: Source) -> str:
     """Returns a passage's quote as plain text, with every cut marked."""
-    from dcnr.answers.quotes.quote import Quote
     from dcnr.documents.content.excerpts import GAP, joined_text
+    from dcnr.gateway.answers.quotes.quote import Quote
 
     before, after = Quote((source,)).cuts if source.spans else (False, False)
     text = joined_text([source.excerpt], marks_ends=False)
@@ -293,9 +293,9 @@ def search(
     """Show the best quotes for a question, each from another passage. With --json, also the whole passages."""
     import asyncio
 
-    from dcnr.answers.library import Library
-    from dcnr.roles.client import connect_async
-    from dcnr.roles.forgetting import search_folder
+    from dcnr.client.wiring import connect_async
+    from dcnr.gateway.answers.library import Library
+    from dcnr.runtime.process.forgetting import search_folder
 
     async def show() -> None:
         async with (

@@ -20,12 +20,12 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import agrees, moment, print_result, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import InvalidData, UnknownName
-from dcnr.roles.state import state_folder
+from dcnr.runtime.process.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
-    from dcnr.data.documents.origins import Origins
     from dcnr.documents.content.passages import DocumentText
+    from dcnr.documents.readers.origins import Origins
     from dcnr.protocol.messages import DocumentInfo
 
 Read = Callable[[str, bytes], "tuple[DocumentText, str]"]
@@ -59,7 +59,7 @@ def add(
     """Add files and folders, or what has changed in them. Everybody who uses the model can read them."""
     import asyncio
 
-    from dcnr.data.documents.reader import Reader
+    from dcnr.documents.readers.reader import Reader
 
     paths, reader = [Path(os.path.abspath(path)) for path in paths], Reader()
     with open_client(network) as net, asyncio.Runner() as runner, progress_bar(in_bytes=False) as progress:
@@ -116,7 +116,7 @@ class _Run:
 
     def named_files(self, paths: Iterable[Path]) -> dict[Path, str]:
         """Returns the names of the given files, and of those in the given folders. Reports what is left out."""
-        from dcnr.data.documents.folders import files_in
+        from dcnr.documents.readers.folders import files_in
 
         def left_out(path: Path, error: OSError | None) -> None:
             if error:
@@ -131,7 +131,7 @@ class _Run:
         return names
 
     def add(self, path: Path, name: str, *, is_given: bool) -> None:
-        from dcnr.data.documents.reader import ADVICE, FORMATS, read_bytes
+        from dcnr.documents.readers.reader import ADVICE, FORMATS, read_bytes
 
         if path.suffix.lower() not in FORMATS and not is_given:
             advice = "not a supported format: save it as PDF, DOCX or XLSX"
@@ -143,8 +143,8 @@ class _Run:
             self._report(name, "failed", str(error))
 
     def _add(self, path: Path, name: str, data: bytes) -> None:
-        from dcnr.data.documents.origins import Origin
-        from dcnr.data.documents.reader import READER_VERSION
+        from dcnr.documents.readers.origins import Origin
+        from dcnr.documents.readers.reader import READER_VERSION
 
         sha256, origin = hashlib.sha256(data).hexdigest(), self.origins.by_path.get(path)
         equal = (document for document in self.by_name.get(name, ()) if document.source_sha256 == sha256)
@@ -188,7 +188,7 @@ class _Run:
 
     def _send(self, document: DocumentText, replaces: str) -> dict[str, Any] | None:
         """Adds a document, and returns the reply; ``None`` = the user keeps the version that has taken this file's place."""
-        from dcnr.data.documents.reader import READER_VERSION
+        from dcnr.documents.readers.reader import READER_VERSION
 
         try:
             return self._net.add_document(document, reader=READER_VERSION, replaces=replaces)
@@ -214,8 +214,8 @@ class _Run:
 
     def report_missing(self, folders: Collection[Path], *, prune: bool) -> None:
         """Reports the documents whose files are no longer found in these folders, and prunes those that are deleted."""
-        from dcnr.data.documents.folders import missing
-        from dcnr.data.documents.reader import FORMATS
+        from dcnr.documents.readers.folders import missing
+        from dcnr.documents.readers.reader import FORMATS
 
         by_path = self.origins.by_path
         added = [path for path, origin in by_path.items() if origin.source_sha256 and origin.lineage in self._in_use]
@@ -258,7 +258,7 @@ class _Run:
 
 def read_origins(net: Client, documents: Sequence[DocumentInfo]) -> Origins:
     """Returns this machine's record of the files that it has added to a network, which has these ``documents`` in use."""
-    from dcnr.data.documents.origins import Origin, Origins
+    from dcnr.documents.readers.origins import Origin, Origins
 
     status = net.status()
     oldest = {document.added_as: document for document in reversed(documents) if document.added_as}
@@ -296,7 +296,7 @@ def _addressing(document: DocumentText) -> str:
 
 def delete_search_index() -> None:
     """Deletes the index of ``dcnr documents search``, which has the text of every document."""
-    from dcnr.answers.search.index import Index
+    from dcnr.gateway.answers.search.index import Index
 
     Index(state_folder() / "search", "").delete()
 
@@ -316,7 +316,7 @@ def name_namesakes(documents: Iterable[DocumentInfo]) -> None:
 
 def name_outdated(documents: Iterable[DocumentInfo]) -> None:
     """Names the documents that older readers have read, and tells how to have them read again."""
-    from dcnr.data.documents.reader import READER_VERSION
+    from dcnr.documents.readers.reader import READER_VERSION
 
     outdated = [document for document in documents if document.reader < READER_VERSION]
     if added := ", ".join(document.name for document in outdated if not document.uploaded):

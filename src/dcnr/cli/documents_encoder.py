@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dcnr.base.platform import files
 from dcnr.cli.connection import open_client
 from dcnr.cli.hub import ask
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
@@ -17,8 +18,7 @@ from dcnr.cli.show.output import print_result, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.documents.encoder_pieces import SMALL_FIRST_PIECE
 from dcnr.errors import DCNRError, UsageError
-from dcnr.platform import files
-from dcnr.roles.state import state_folder
+from dcnr.runtime.process.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -79,7 +79,7 @@ def offer_larger_encoder(net: Client, *, may_ask: bool) -> None:
 
 def _offer(reason: str, net: Client, *, yes: bool) -> bool:
     """Returns whether the default encoder was installed. A failure is only a warning."""
-    from dcnr.answers.search.encoder import DEFAULT_ENCODER
+    from dcnr.gateway.answers.search.encoder import DEFAULT_ENCODER
 
     try:
         ask(f"{reason} Download the encoder {DEFAULT_ENCODER} ({ENCODER_FACTS})?", yes)
@@ -105,9 +105,9 @@ def _remember_choice(net: Client) -> None:
 
 def _install(net: Client, model: str, *, yes: bool) -> str:
     """Downloads, packs and stores an encoder, and returns its id."""
-    from dcnr.answers.search.encoder import DEFAULT_ENCODER
-    from dcnr.huggingface import hub
-    from dcnr.huggingface.encoder import pack_encoder, read_encoder_config
+    from dcnr.compute.formats import hub
+    from dcnr.compute.formats.encoder import pack_encoder, read_encoder_config
+    from dcnr.gateway.answers.search.encoder import DEFAULT_ENCODER
 
     net.check_encoder()
     source = hub.located(model or DEFAULT_ENCODER)

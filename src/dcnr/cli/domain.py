@@ -9,11 +9,11 @@ from typing import Annotated
 
 import typer
 
+from dcnr.base.platform import files, processes
 from dcnr.cli.show.output import agrees, printable, warn
 from dcnr.errors import Refused, Unavailable, UsageError
-from dcnr.platform import files, processes
-from dcnr.roles.https.domain import HTTP_PORT, LETS_ENCRYPT, Domain, parse_directory
-from dcnr.roles.https.domain import parse_domain as parse_domain
+from dcnr.gateway.https.domain import HTTP_PORT, LETS_ENCRYPT, Domain, parse_directory
+from dcnr.gateway.https.domain import parse_domain as parse_domain
 
 DomainOption = Annotated[
     str,
@@ -42,7 +42,7 @@ def agree_to_terms(directory: str, accepted: bool) -> None:
         raise UsageError(
             f"a certificate needs your consent to its authority's terms: read {terms}, and add --accept-terms"
         )
-    from dcnr.roles.https.authority import terms_url
+    from dcnr.gateway.https.authority import terms_url
 
     if not (terms := terms_url(directory)):
         return
@@ -62,7 +62,7 @@ def record_consent(domain: Domain, accepted: bool) -> None:
 
 def check_domain(domain: str) -> None:
     """Checks the DNS records and that the ports are free or a gateway's, without binding them. Raises :class:`Unavailable`."""
-    from dcnr.roles.https.self_check import self_check
+    from dcnr.gateway.https.self_check import self_check
 
     for warning in self_check(domain):
         warn(f"warning: {warning}")

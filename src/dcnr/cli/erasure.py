@@ -13,12 +13,12 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.examples import tell_corrections
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, agrees, print_json, print_table, say, warn
+from dcnr.community.people.directory import BEGUN
 from dcnr.errors import Unavailable, UsageError
-from dcnr.people.directory import BEGUN
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
-    from dcnr.people.erasure import Plan
+    from dcnr.community.people.erasure import Plan
 
 _ALWAYS_REMAINING = (
     "earlier backups, exported models and downloads, and what was left over from a takeover",
@@ -43,7 +43,7 @@ def erase(
     It first shows which datasets and approved documents go with them, what must end first, and what remains. With --json and without --yes, it
     only prints that plan. Repeat an interrupted erasure.
     """
-    from dcnr.people.erasure import PARTS, lagging_copies
+    from dcnr.community.people.erasure import PARTS, lagging_copies
 
     with open_client(network) as net:
         if not name:
@@ -103,7 +103,7 @@ def _document(plan: Plan, id: str) -> str:
 
 
 def _described(remains: dict[str, list[str]], subjects: dict[str, str]) -> list[str]:
-    from dcnr.people.erasure import REMAINS
+    from dcnr.community.people.erasure import REMAINS
 
     if numbers := remains.get("submissions"):
         remains = remains | {"submissions": [f"{number} ({subjects[number]!r})" for number in numbers]}

@@ -8,13 +8,13 @@ from typing import Annotated
 
 import typer
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli.connection import find_network, open_client
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import DataFromOption, JsonOption, NetworkOption, YesOption
 from dcnr.cli.parsing import parse_columns
 from dcnr.cli.show.output import print_json, warn
 from dcnr.cli.show.progress import progress_bar
-from dcnr.config import LIMITS
 from dcnr.errors import UsageError
 
 SAMPLES_MOST = 100
@@ -79,12 +79,12 @@ def evaluate(
     from dcnr.cli.show.evaluation import print_results, print_samples
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import ReadOptions
-    from dcnr.roles.client import check_reading
+    from dcnr.client.wiring import check_reading
 
     columns = parse_columns(column or ())
     if documents:
         from dcnr.cli.evaluate_documents import measure, print_measured
-        from dcnr.data.documents.questions import read_questions
+        from dcnr.documents.readers.questions import read_questions
 
         if context or samples or data_from:
             raise UsageError("--context, --samples and --data-from do not apply to --documents")

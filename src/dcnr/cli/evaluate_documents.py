@@ -13,6 +13,7 @@ from statistics import median
 from textwrap import indent
 from typing import Any
 
+from dcnr.base.platform.loop_thread import LoopThread
 from dcnr.cli.gateway import open_keys
 from dcnr.cli.show.output import print_table, printable, say, warn
 from dcnr.cli.show.progress import progress_bar
@@ -21,12 +22,11 @@ from dcnr.client.evaluation.grading import RELATED, RESULTS, RIGHT, WRONG
 from dcnr.client.evaluation.matching import declines
 from dcnr.client.evaluation.scoring import wait_for_replicas
 from dcnr.client.inference import Answers
+from dcnr.client.wiring import connect_async
 from dcnr.errors import DCNRError
-from dcnr.platform.loop_thread import LoopThread
-from dcnr.roles.client import connect_async
-from dcnr.roles.gateway import GatewayOptions, serve_gateway
-from dcnr.roles.state import state_folder
-from dcnr.roles.web import address_of, listening
+from dcnr.gateway.process import GatewayOptions, serve_gateway
+from dcnr.gateway.web_server import address_of, listening
+from dcnr.runtime.process.state import state_folder
 
 _LISTEN = "127.0.0.1:0"
 _COUNTS = {name: name for name in RESULTS} | {"unsure_right": "right but unsure", "generated": "generated"}

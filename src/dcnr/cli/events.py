@@ -8,10 +8,10 @@ from typing import Annotated
 
 import typer
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import Verbose, print_json, say
-from dcnr.config import LIMITS
 
 
 def events(
@@ -25,7 +25,7 @@ def events(
     """Show the orchestrator's decisions and observations. --verbose and --json print the fields of each event."""
     from dcnr.cli.show.display import EventLines
     from dcnr.client.description import explain
-    from dcnr.system.logs import in_short
+    from dcnr.runtime.home.logs import in_short
 
     with open_client(network) as net:
         lines = EventLines(net.nodes)

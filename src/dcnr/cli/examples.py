@@ -127,8 +127,8 @@ def unanswered(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List unanswered questions, the most frequent first."""
     import asyncio
 
-    from dcnr.answers.corrections.paraphrases import Matcher
-    from dcnr.answers.corrections.unanswered import GROUPED_MOST, frequent_questions
+    from dcnr.gateway.answers.corrections.paraphrases import Matcher
+    from dcnr.gateway.answers.corrections.unanswered import GROUPED_MOST, frequent_questions
 
     with open_client(network) as net:
         submissions = list(islice(net.submissions(status="unanswered"), GROUPED_MOST))

@@ -46,8 +46,8 @@ def explain(
     For a session: which PNodes work for it, and which are left out, and why.
     For a model: whether it fits into memory, which machines may not read its requests, and while it is served, whether it is split for speed, and the comparison with a whole replica.
     """
-    from dcnr.membership.names import Names, name_of
-    from dcnr.planning.explanations import explain_in_session, explain_model, explain_session
+    from dcnr.cli.planning.explanations import explain_in_session, explain_model, explain_session
+    from dcnr.community.membership.names import Names, name_of
 
     with open_client(network) as net:
         every = net.nodes()
@@ -104,7 +104,7 @@ def _session_named(net: Client, name: str) -> SessionInfo | None:
 
 
 def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
-    from dcnr.planning.explanations import explain_pnode
+    from dcnr.cli.planning.explanations import explain_pnode
 
     offered, threads = info.capabilities, info.capabilities.threads
     with_torch = "" if offered.gflops == offered.int8_gflops else f" ({offered.gflops:.0f} with torch)"

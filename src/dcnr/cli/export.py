@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
-from dcnr import platform
+from dcnr.base import platform
+from dcnr.base.installation import extra_command
+from dcnr.base.platform.durable import remove, replacing
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import print_result, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
-from dcnr.installation import extra_command
-from dcnr.platform.durable import remove, replacing
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Weights
@@ -75,10 +75,10 @@ def export(
 
 def write_weights(file: Path, weights: Weights, progress: Progress | None = None) -> str:
     """Writes weights to a safetensors file, one VNode in memory at a time, and returns the dominant dtype. A partial file is removed."""
-    from dcnr.arrays import widened
+    from dcnr.base.arrays import widened
+    from dcnr.client.pretrained import reading
     from dcnr.model.analysis import analyse
     from dcnr.model.state_format import NAMES, encode_header
-    from dcnr.roles.pretrained import reading
 
     nodes = analyse(weights.definition).vnodes
     metadata = {"format": FORMAT, "name": weights.name, "step": str(weights.step)}
@@ -121,9 +121,9 @@ def export_hf(
 
     The model must have the graph of one of the supported families. Otherwise the first difference is shown; export writes any model.
     """
-    from dcnr.huggingface.model_card import has_own_readme
-    from dcnr.huggingface.small_files import README
-    from dcnr.roles.pretrained import save_pretrained
+    from dcnr.client.pretrained import save_pretrained
+    from dcnr.compute.formats.model_card import has_own_readme
+    from dcnr.compute.formats.small_files import README
 
     if folder.exists() and not folder.is_dir():
         raise UsageError(f"{folder} is a file, expected a new or empty folder")
@@ -170,8 +170,8 @@ def export_gguf(
 
     A LoRA adapter whose base was imported from a GGUF file is written alone, for llama.cpp's --lora. Any other is merged into its base.
     """
+    from dcnr.client.pretrained import save_gguf
     from dcnr.model.analysis import analyse
-    from dcnr.roles.pretrained import save_gguf
 
     _check_target(file, ".gguf", force)
     _check_target(modelfile := file.with_suffix(".Modelfile"), ".Modelfile", force)

@@ -11,8 +11,8 @@ from typing import Annotated, Any, get_args
 import typer
 
 from dcnr.client.train_options import TrainOptions
-from dcnr.roles.pnode_options import PNodeOptions
-from dcnr.training.options import options_of
+from dcnr.model.recipe.options import options_of
+from dcnr.pnode.process.options import PNodeOptions
 
 Command = Callable[..., None]
 TRAINING = options_of(TrainOptions)

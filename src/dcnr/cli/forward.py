@@ -11,13 +11,13 @@ from typing import Annotated, Any
 
 import typer
 
+from dcnr.base.platform.durable import replacing
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.parsing import parse_columns, read_model
 from dcnr.cli.show.output import print_json, say
 from dcnr.cli.show.predictions import predictions
 from dcnr.errors import UsageError
-from dcnr.platform.durable import replacing
 
 SHOWN_ROWS = 10
 """Number of rows whose predicted labels are printed; ``--json`` prints all."""
@@ -60,7 +60,7 @@ def forward(
     The weights are those of the newest checkpoint, or the initial ones if there is none. A table may have the same columns as the training
     data, and more.
     """
-    from dcnr.data.tables.rows import names_in
+    from dcnr.compute.datasets.tables.rows import names_in
 
     if output.suffix not in (".npz", ".csv"):
         raise UsageError(f"--output must be a .npz or .csv file, found {output}")

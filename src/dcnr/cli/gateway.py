@@ -12,6 +12,8 @@ from urllib.parse import urlsplit
 
 import typer
 
+from dcnr.base.installation import extra_command
+from dcnr.base.platform.shell import quote
 from dcnr.cli.connection import find_network
 from dcnr.cli.domain import (
     AcceptTermsOption,
@@ -24,24 +26,22 @@ from dcnr.cli.flags import headings
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable, UsageError
-from dcnr.installation import extra_command
+from dcnr.gateway.https.domain import HTTPS_PORT, Domain, domain_of, everywhere
 from dcnr.model.weight_formats import precisions
-from dcnr.platform.shell import quote
-from dcnr.roles.https.domain import HTTPS_PORT, Domain, domain_of, everywhere
-from dcnr.roles.state import state_folder
-from dcnr.system.addresses import is_local, is_loopback, parse_listen, parse_names
+from dcnr.runtime.home.addresses import is_local, is_loopback, parse_listen, parse_names
+from dcnr.runtime.process.state import state_folder
 
 if TYPE_CHECKING:
     import ssl
 
-    from dcnr.roles.https.certificate import ManagedCertificate
+    from dcnr.gateway.https.certificate import ManagedCertificate
 
 LISTEN, STANDBY_LISTEN = "127.0.0.1:8000", "0.0.0.0:8000"
 """The default addresses of a gateway and of a standby's, which ``--domain`` replaces."""
 KEYS = "api-keys"
 """Name of the file with API keys in a gateway's home folder."""
 _ACCESS = "local-access"
-"""Name of the file in its home folder in which the gateway of `dcnr up` reports its :class:`~dcnr.roles.local_access.LocalAccess`."""
+"""Name of the file in its home folder in which the gateway of `dcnr up` reports its :class:`~dcnr.gateway.local_access.LocalAccess`."""
 AllowOriginOption = Annotated[
     str,
     typer.Option(
@@ -128,7 +128,7 @@ class Exposure:
         accept_terms: bool = False,
     ) -> Exposure:
         """Checks the options, and asks for consent to an authority's terms. Raises :class:`DCNRError`."""
-        from dcnr.roles.web import tls_context
+        from dcnr.gateway.web_server import tls_context
 
         if key is not None and certificate is None:
             raise UsageError("--tls-key needs --tls-cert")
@@ -157,14 +157,14 @@ class Exposure:
     def managed_certificate(self) -> ManagedCertificate | None:
         if self.domain is None:
             return None
-        from dcnr.roles.https.certificate import ManagedCertificate
+        from dcnr.gateway.https.certificate import ManagedCertificate
 
         return ManagedCertificate(self.domain, warn)
 
     def url_of_child(self, address: str, home: Path) -> str:
         """Returns the URL of a gateway that another process runs at ``address``, with the folder ``home``."""
-        from dcnr.roles.https.lan import LanHttps
-        from dcnr.roles.web import reachable_url
+        from dcnr.gateway.https.lan import LanHttps
+        from dcnr.gateway.web_server import reachable_url
 
         url = self.public_url or reachable_url("https" if self.tls else "http", address)
         return url if self.tls or is_local(address) else LanHttps(home).secured(url, address)
@@ -204,7 +204,7 @@ def open_keys(url: str, file: Path | None) -> tuple[str, ...]:
         raise Unavailable(f"the gateway needs more packages: {extra_command('http')}")
     if file is None:
         return ()
-    from dcnr.runtime.keys import open_api_keys
+    from dcnr.runtime.driver.keys import open_api_keys
 
     keys, made = open_api_keys(file)
     if made:
@@ -222,9 +222,9 @@ class CommunityKeys:
     def open(self, url: str, access: str) -> tuple[str, ...]:
         """Returns the API keys that ``access``, a ``LocalAccess``, demands, and tells the user about them. A gateway that `dcnr up` has
         started writes ``access`` to a file instead, for :meth:`tell_reported`. Raises :class:`Unavailable`, ``OSError``."""
-        from dcnr.roles.local_access import LocalAccess
-        from dcnr.roles.process import supervised
-        from dcnr.runtime.keys import open_api_keys
+        from dcnr.gateway.local_access import LocalAccess
+        from dcnr.runtime.driver.keys import open_api_keys
+        from dcnr.runtime.process.lifecycle import supervised
 
         keys = open_api_keys(self._file)[0] if access == LocalAccess.KEYED else ()
         if supervised():
@@ -293,8 +293,8 @@ def gateway(
     file = api_key_file or (folder / KEYS if exposure.needs_keys else None)
     network_address = find_network(network)
     keys = open_keys(exposure.url(listen), file)
-    from dcnr.planning.community_training import forecast
-    from dcnr.roles.gateway import run_gateway
+    from dcnr.cli.planning.community_training import forecast
+    from dcnr.gateway.process import run_gateway
 
     run_gateway(
         network=network_address,

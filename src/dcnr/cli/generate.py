@@ -6,18 +6,18 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.limits import LIMITS
+from dcnr.base.privacy import Audience
 from dcnr.cli.connection import open_client
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import AudienceOption, JsonOption, NetworkOption, YesOption
 from dcnr.cli.show.output import print_json, say_generated, warn
-from dcnr.config import LIMITS
-from dcnr.inference_types import RANGES
-from dcnr.privacy import Audience
-from dcnr.training.recipe import check_sampling_seed
+from dcnr.model.recipe.recipe import check_sampling_seed
+from dcnr.model.requests import RANGES
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import SessionInfo
-    from dcnr.session.release import ReleaseInfo
+    from dcnr.protocol.session.release import ReleaseInfo
 
 SAMPLING = {
     "temperature": "Sampling temperature; 0 = greedy decoding.",
@@ -78,7 +78,7 @@ def generate(
 
 def _weights_source(info: SessionInfo | ReleaseInfo) -> tuple[str, dict[str, Any], str]:
     """Identifies the session or release whose weights are used: its id, fields for ``--json``, and a description."""
-    from dcnr.session.release import ReleaseInfo
+    from dcnr.protocol.session.release import ReleaseInfo
 
     if isinstance(info, ReleaseInfo):
         return info.id, {"release": info.id, "name": info.release.name}, f"release {info.release.name}"

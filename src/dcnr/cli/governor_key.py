@@ -1,4 +1,4 @@
-"""What the commands do and say to move a governor's key off a server (:mod:`dcnr.roles.governor_key`)."""
+"""What the commands do and say to move a governor's key off a server (:mod:`dcnr.orchestrator.process.governor_key`)."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from dcnr.base.platform.durable import read_file
+from dcnr.base.platform.shell import quote
 from dcnr.cli.show.output import say
-from dcnr.platform.durable import read_file
-from dcnr.platform.shell import quote
-from dcnr.roles.state import client_key, joined_home, key_offer
+from dcnr.runtime.process.state import client_key, joined_home, key_offer
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import NodeInfo, Status
@@ -22,7 +22,7 @@ def fetch_key(home: Path, http_proxy: str = "") -> Path | None:
     """Fetches the key that is offered to the PNode with this home, and returns its file. Raises ``OSError``."""
     import asyncio
 
-    from dcnr.roles.governor_key import fetch
+    from dcnr.orchestrator.process.governor_key import fetch
 
     return asyncio.run(fetch(home, http_proxy))
 
@@ -47,8 +47,8 @@ def runs_here(info: NodeInfo) -> bool:
 
 def warnings(status: Status, nodes: Sequence[NodeInfo], *, is_governor: bool) -> list[str]:
     """Returns the command with which the user goes on, if the server keeps the key. ``is_governor``: the user has a governor's key."""
-    from dcnr.membership.names import name_of
-    from dcnr.roles.joining import local_key
+    from dcnr.community.membership.names import name_of
+    from dcnr.runtime.process.joining import local_key
 
     if not (status.keeps_governor_key and is_governor):
         return []

@@ -29,7 +29,7 @@ _IDLE_MOST_S = 5.0
 
 def restart_advice(nodes: Sequence[NodeInfo]) -> str:
     """Says which PNode of a running network has to be restarted to serve on its GPU; '' = one has the flag already."""
-    from dcnr.membership.names import name_of
+    from dcnr.community.membership.names import name_of
 
     trusted = [node for node in nodes if node.colour == "green" and not node.untrusted]
     if any(node.capabilities.serving_gpu for node in trusted):
@@ -45,8 +45,8 @@ def restart_advice(nodes: Sequence[NodeInfo]) -> str:
 
 def await_gpu(address: str, keep_loaded: Callable[[], object] = lambda: None) -> None:
     """Shows how the only PNode of a network prepares a model for its GPU, until that serves it, or has a reason not to."""
-    from dcnr.roles.client import connect
-    from dcnr.roles.serving_gpu import failure_advice
+    from dcnr.client.wiring import connect
+    from dcnr.pnode.process.serving_gpu import failure_advice
 
     shown, idle_s = "", 0.0
     with suppress(DCNRError), connect(address) as net:

@@ -23,12 +23,12 @@ CONTEXT = 1024
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
-    from dcnr.huggingface import Folder
-    from dcnr.huggingface.adapters import AdapterFolder
-    from dcnr.huggingface.gguf.sources import GgufSource
-    from dcnr.huggingface.hub import OnHub
-    from dcnr.huggingface.sources import Source
-    from dcnr.session.release import ReleaseInfo
+    from dcnr.compute.formats import Folder
+    from dcnr.compute.formats.adapters import AdapterFolder
+    from dcnr.compute.formats.gguf.sources import GgufSource
+    from dcnr.compute.formats.hub import OnHub
+    from dcnr.compute.formats.sources import Source
+    from dcnr.protocol.session.release import ReleaseInfo
 
 _SUFFIX_DIGITS = 8
 """Digits of a hash that tell apart releases with the same default name."""
@@ -67,10 +67,10 @@ def import_hf(
 
     Before a download, it shows the size, the license, and whether the model fits the connected PNodes.
     """
-    from dcnr.huggingface.adapters import is_adapter
-    from dcnr.huggingface.gguf.sources import GgufSource
-    from dcnr.huggingface.sources import locate, resolved
-    from dcnr.session.release import check_release_name
+    from dcnr.compute.formats.adapters import is_adapter
+    from dcnr.compute.formats.gguf.sources import GgufSource
+    from dcnr.compute.formats.sources import locate, resolved
+    from dcnr.protocol.session.release import check_release_name
 
     if name:
         check_release_name(name)
@@ -110,9 +110,9 @@ def import_gguf(
 
     The tokenizer and the chat template come from the file. A model that is not supported is refused before its download.
     """
-    from dcnr.huggingface.gguf.sources import GgufSource
-    from dcnr.huggingface.sources import locate, resolved
-    from dcnr.session.release import check_release_name
+    from dcnr.compute.formats.gguf.sources import GgufSource
+    from dcnr.compute.formats.sources import locate, resolved
+    from dcnr.protocol.session.release import check_release_name
 
     if name:
         check_release_name(name)
@@ -120,7 +120,7 @@ def import_gguf(
     with open_client(network) as net:
         found = resolved(where)
         assert isinstance(found, GgufSource)
-        from dcnr.roles.template_sources import given_template  # It needs the package gguf, which is checked by now.
+        from dcnr.client.template_sources import given_template  # It needs the package gguf, which is checked by now.
 
         template = given_template(chat_template, net) if chat_template else None
         made = _from_gguf(net, found, name=name, context=context, template=template, yes=yes)
@@ -138,8 +138,8 @@ def from_source(
     yes: bool = False,
 ) -> ReleaseInfo:
     """Imports a model or a LoRA adapter, from a folder, from the hub or from a GGUF file."""
-    from dcnr.huggingface.adapters import is_adapter
-    from dcnr.huggingface.gguf.sources import GgufSource
+    from dcnr.compute.formats.adapters import is_adapter
+    from dcnr.compute.formats.gguf.sources import GgufSource
 
     if isinstance(source, GgufSource):
         return _from_gguf(net, source, name=name, context=context, context_most=context_most, yes=yes)
@@ -154,9 +154,9 @@ def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT, *
     """Resolves ``target`` to the name of a model, session or release on the network. A GGUF file, a model of Ollama or an unknown name of
     the hub is imported first, with a context length of at most ``context_most``. A download needs a confirmation unless ``yes``.
     ``full_training``: all weights are to be trained, so a GGUF model is refused before its import."""
-    from dcnr.huggingface.gguf.sources import GgufSource
+    from dcnr.client.model_sources import outside_network
+    from dcnr.compute.formats.gguf.sources import GgufSource
     from dcnr.model.tensor_types import NEEDS_LORA
-    from dcnr.roles.model_sources import outside_network
 
     found = outside_network(target, net)
     if isinstance(found, str):
@@ -173,7 +173,7 @@ def _imported(
 ) -> ReleaseInfo | None:
     """Returns the release if this model was already imported under ``name``. Raises :class:`UsageError` if something else has the name,
     or if it is to be imported again with a ``context``."""
-    from dcnr.roles.model_sources import exact_release
+    from dcnr.client.model_sources import exact_release
 
     known = exact_release(net, name)
     if known is None:
@@ -203,7 +203,7 @@ def from_hub(
     yes: bool = False,
 ) -> ReleaseInfo:
     """Downloads a model, after a confirmation unless ``yes``, and imports it as a release. Returns the existing release if there is one."""
-    from dcnr.huggingface import hub, read_definition, read_pretrained
+    from dcnr.compute.formats import hub, read_definition, read_pretrained
 
     name = name or on_hub.name
     if (known := _imported(net, name, on_hub.origin, context)) is not None:
@@ -235,9 +235,9 @@ def _from_gguf(
 ) -> ReleaseInfo:
     """Imports a GGUF model, unless a release has the same file, tokenizer and chat template. ``template`` replaces that of the file.
     ``keep_outdated``: any release of the file will do. A download needs a confirmation unless ``yes``."""
-    from dcnr.huggingface import hub
-    from dcnr.huggingface.gguf.importing import read_gguf
-    from dcnr.roles.model_sources import release_among
+    from dcnr.client.model_sources import release_among
+    from dcnr.compute.formats import hub
+    from dcnr.compute.formats.gguf.importing import read_gguf
 
     model = read_gguf(source, context=context, context_most=context_most, chat_template=template)
     origin = source.origin()
@@ -280,7 +280,7 @@ def _from_gguf(
 def _free_name(net: Client, origin: Mapping[str, str | int], same_file: Sequence[ReleaseInfo]) -> str:
     """Returns the default name for a release of a GGUF model. If another release has it, eight digits are appended: of the file's hash,
     or of the id of the newest release in ``same_file``, because a file can have several releases."""
-    from dcnr.roles.model_sources import exact_release
+    from dcnr.client.model_sources import exact_release
 
     name, digest = str(origin["gguf"]), str(origin["digest"])
     if (taken := exact_release(net, name)) is None:
@@ -296,8 +296,8 @@ def _free_name(net: Client, origin: Mapping[str, str | int], same_file: Sequence
 
 def from_folder(net: Client, folder: Path, *, name: str = "", context: int | None = None) -> ReleaseInfo:
     """Imports a Hugging Face model from a local folder, and uploads it to the network as a release."""
-    from dcnr.huggingface import read_pretrained
-    from dcnr.huggingface.hub_cache import origin_of
+    from dcnr.compute.formats import read_pretrained
+    from dcnr.compute.formats.hub_cache import origin_of
 
     origin = origin_of(folder)
     name = name or str(origin.get("hub") or origin["folder"])
@@ -315,11 +315,11 @@ def from_adapter(
 ) -> ReleaseInfo:
     """Imports a LoRA adapter of peft as a release. Its base is the release ``base``, or else the model that it names, which is imported
     from the hub if necessary. Downloads need a confirmation unless ``yes``."""
-    from dcnr.huggingface import hub
-    from dcnr.huggingface.adapter_config import ADAPTER_CONFIG, read_adapter_config
-    from dcnr.huggingface.adapters import read_adapter
-    from dcnr.huggingface.hub_cache import origin_of
-    from dcnr.huggingface.small_files import some
+    from dcnr.compute.formats import hub
+    from dcnr.compute.formats.adapter_config import ADAPTER_CONFIG, read_adapter_config
+    from dcnr.compute.formats.adapters import read_adapter
+    from dcnr.compute.formats.hub_cache import origin_of
+    from dcnr.compute.formats.small_files import some
 
     origin = origin_of(source) if isinstance(source, Path) else source.origin
     name = name or str(origin.get("hub") or origin["folder"])
@@ -344,7 +344,7 @@ def from_adapter(
 
 def _base_of(net: Client, adapter: AdapterFolder, yes: bool) -> str:
     """Returns the id of the release that an adapter names as its base, which is imported first if it is a model of the hub."""
-    from dcnr.huggingface import hub
+    from dcnr.compute.formats import hub
 
     try:
         return adapter.base_among([info.release for info in net.releases()]).id
@@ -384,8 +384,8 @@ def ask(question: str, yes: bool) -> None:
 
 def _facts(on_hub: OnHub, left: int, definition: Definition, net: Client) -> dict[str, str]:
     """Returns the summary of a model that is shown before downloading its remaining ``left`` bytes."""
+    from dcnr.cli.planning.memory import fitting
     from dcnr.model.analysis import analyse
-    from dcnr.planning.memory import fitting
 
     cached = on_hub.size_bytes - left
     download = size(left) + (f"; {size(cached)} are in the cache" if cached else "")

@@ -7,18 +7,18 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dcnr.base.platform import files
+from dcnr.base.platform.shell import quote
 from dcnr.cli.connection import open_client
 from dcnr.cli.governor_key import BACK_UP, fetch_key, runs_here, say_fetched
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.pnode_argument import HELP, identified, named_id
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
-from dcnr.platform import files
-from dcnr.platform.shell import quote
-from dcnr.roles.state import client_key, joined_home, key_moved, state_folder
+from dcnr.runtime.process.state import client_key, joined_home, key_moved, state_folder
 
 if TYPE_CHECKING:
-    from dcnr.runtime.keys import PrivateKey
+    from dcnr.runtime.driver.keys import PrivateKey
 
 app = typer.Typer(help="Show, replace, move or back up the key that identifies you.", no_args_is_help=True)
 
@@ -26,7 +26,7 @@ app = typer.Typer(help="Show, replace, move or back up the key that identifies y
 def open_identity(file: Path | None = None) -> PrivateKey:
     """Returns the user's private key, or the one in ``file``, creating it on first use. Raises :class:`Unavailable`, ``OSError``,
     and :class:`Refused` on a server whose key has moved."""
-    from dcnr.runtime.keys import open_key
+    from dcnr.runtime.driver.keys import open_key
 
     path = file or client_key()
     if file is None and key_moved().exists() and not path.exists():
@@ -70,7 +70,7 @@ def new(
     ] = False,
 ) -> None:
     """Make a new key, or restore one from a backup. Not needed at first: a key is made when you need one."""
-    from dcnr.runtime.keys import copy_key
+    from dcnr.runtime.driver.keys import copy_key
 
     path = client_key()
     if source is not None and not source.is_file():
@@ -100,8 +100,8 @@ def backup(
 
     A server on the internet that still has this key then deletes its own copy. If it has offered the key to this machine, that is fetched first.
     """
-    from dcnr.roles.governor_key import release
-    from dcnr.runtime.keys import copy_key
+    from dcnr.orchestrator.process.governor_key import release
+    from dcnr.runtime.driver.keys import copy_key
 
     if (fetched := fetch_key(joined_home())) not in (None, client_key()):
         say_fetched(fetched)
@@ -129,8 +129,8 @@ def move(machine: Annotated[str, typer.Argument(help=f"{HELP}.")], network: Netw
 
     The server keeps its copy until `dcnr identity backup` on that machine has fetched the key and made a backup.
     """
-    from dcnr.roles.governor_key import offer
-    from dcnr.roles.joining import local_key
+    from dcnr.orchestrator.process.governor_key import offer
+    from dcnr.runtime.process.joining import local_key
 
     with open_client(network) as net:
         server, nodes = net.status().descriptor.peer, net.nodes()

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 import typer
 
+from dcnr.base.platform.shell import quote, quote_powershell
 from dcnr.cli.connection import open_client
 from dcnr.cli.invite_copy import CONTENTS, CopyGrant, warn_of_lasting_copy
 from dcnr.cli.layers import has_subcommand
@@ -21,13 +22,12 @@ from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_json, print_table, say, warn
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.trust import DAY_S, Operator
+from dcnr.community.membership.invite import Invite, invite_id, is_invite, parse_invite
+from dcnr.community.membership.reachability import is_private
+from dcnr.community.trust.expiry import VALID_DAYS
 from dcnr.errors import Unavailable, UnknownName, UsageError
 from dcnr.gateway.links import invite_addresses
-from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
-from dcnr.membership.reachability import is_private
-from dcnr.platform.shell import quote, quote_powershell
-from dcnr.system.addresses import is_local, parse_listen
-from dcnr.trust.expiry import VALID_DAYS
+from dcnr.runtime.home.addresses import is_local, parse_listen
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -230,7 +230,7 @@ def show(
     json: JsonOption = False,
 ) -> None:
     """List the machines that have joined with an invite."""
-    from dcnr.membership.names import names_by_id
+    from dcnr.community.membership.names import names_by_id
 
     with open_client(network) as net:
         (info,) = net.invites(invite).invites

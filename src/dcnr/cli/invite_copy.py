@@ -12,7 +12,7 @@ from dcnr.cli.charter import write_new
 from dcnr.cli.identity import open_identity
 from dcnr.cli.show.charter import print_changes, say_next
 from dcnr.cli.show.output import warn
-from dcnr.membership.invite import SECRET_CHARACTERS, copy_seed
+from dcnr.community.membership.invite import SECRET_CHARACTERS, copy_seed
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -26,11 +26,11 @@ class CopyGrant:
     """A new standby key, and the charter version that names it, which the user has signed. Making one changes nothing."""
 
     def __init__(self, net: Client) -> None:
-        from dcnr.membership.identity import peer_of
-        from dcnr.runtime.keys import PrivateKey
-        from dcnr.system.charter_drafts import amended
-        from dcnr.system.charter_files import read_draft
-        from dcnr.trust.amendments import Amendment
+        from dcnr.cli.charter_drafts import amended
+        from dcnr.community.membership.identity import peer_of
+        from dcnr.community.trust.amendments import Amendment
+        from dcnr.runtime.driver.keys import PrivateKey
+        from dcnr.runtime.home.charter_files import read_draft
 
         self._net = net
         self._join_key = secrets.token_hex(SECRET_CHARACTERS // 2)

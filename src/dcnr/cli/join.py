@@ -14,6 +14,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.installation import extra_command
+from dcnr.base.limits import LIMITS
+from dcnr.base.platform import processes
+from dcnr.base.platform.durable import remove
 from dcnr.cli.flags import PNODE, headings, pnode_flags, pnode_keywords, spelled
 from dcnr.cli.gateway import has_packages
 from dcnr.cli.governor_key import fetch_key, say_fetched
@@ -22,18 +26,14 @@ from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
 from dcnr.cli.options import GroupOption, KeepAwakeOption, KeepServingOption, PNodeHomeOption
 from dcnr.cli.parsing import parse_group, read_invite
 from dcnr.cli.show.output import say
-from dcnr.config import LIMITS
+from dcnr.community.membership.invite import Invite
 from dcnr.errors import LOCAL_NETWORK_PRIVACY, Unavailable, UsageError
-from dcnr.installation import extra_command
-from dcnr.membership.invite import Invite
-from dcnr.platform import processes
-from dcnr.platform.durable import remove
-from dcnr.roles.state import copy_home, joined_home
-from dcnr.system.addresses import host_of, is_local, parse_listen
-from dcnr.system.home_lock import user_of
+from dcnr.runtime.home.addresses import host_of, is_local, parse_listen
+from dcnr.runtime.home.home_lock import user_of
+from dcnr.runtime.process.state import copy_home, joined_home
 
 if TYPE_CHECKING:
-    from dcnr.roles.volunteer import DashboardOptions
+    from dcnr.pnode.process.volunteer import DashboardOptions
 
 _SEARCH_S = 3.0
 """Time to search the local network for communities, which answer in less than a second."""
@@ -93,12 +93,12 @@ def join(
     It computes VNodes: nodes of a model's graph, such as linear layers. Options that limit what it offers, and its address, are kept
     for later starts. `dcnr limits` sets further limits, also while it runs.
     """
-    from dcnr.membership.names import check_machine_name
-    from dcnr.platform.cores import usable_cores
-    from dcnr.roles.group import MEMBER_OPTIONS, run_member
-    from dcnr.roles.pnode import run_pnode
-    from dcnr.system import settings
-    from dcnr.system.home import community_of
+    from dcnr.base.platform.cores import usable_cores
+    from dcnr.community.membership.names import check_machine_name
+    from dcnr.pnode.process import settings
+    from dcnr.pnode.process.group import MEMBER_OPTIONS, run_member
+    from dcnr.pnode.process.main import run_pnode
+    from dcnr.runtime.home.home import community_of
 
     folder = home or joined_home()
     if process := user_of(folder):
@@ -220,8 +220,8 @@ def _page_address(text: str) -> str:
 @contextmanager
 def _page(address: str, restart_with: tuple[str, ...]) -> Iterator[DashboardOptions]:
     """Opens the socket of the volunteer's dashboard. Raises :class:`~dcnr.errors.AddressInUse`."""
-    from dcnr.roles.volunteer import DashboardOptions
-    from dcnr.roles.web import address_of, listening
+    from dcnr.gateway.web_server import address_of, listening
+    from dcnr.pnode.process.volunteer import DashboardOptions
 
     variables = dict(os.environ)  # The PNode sets some for its number of threads.
     with listening(address) as listener:
@@ -249,7 +249,7 @@ def _on_lan() -> Invite:
     """Finds the one community on the local network. Raises :class:`Unavailable` for none, and :class:`UsageError` for several."""
     import asyncio
 
-    from dcnr.transport.lan import find
+    from dcnr.runtime.transport.lan import find
 
     communities = asyncio.run(find(_SEARCH_S))
     if not communities:
@@ -266,7 +266,7 @@ def _on_lan() -> Invite:
 
 def _joined(folder: Path) -> Invite:
     """The community that this home has joined. Raises :class:`UsageError` if there is none."""
-    from dcnr.system.home import community_of
+    from dcnr.runtime.home.home import community_of
 
     known = community_of(folder)
     if known is None:
@@ -282,9 +282,10 @@ def pause(
 ) -> None:
     """Pause this machine's PNode. It hands over what it computes and takes nothing new, also after a restart."""
     from dcnr.pnode.limits import rest_reason
-    from dcnr.roles.limiter import conditions_of
-    from dcnr.system import sensors, settings
-    from dcnr.system.totals import Totals
+    from dcnr.pnode.process import settings
+    from dcnr.pnode.process.limiter import conditions_of
+    from dcnr.runtime.home import sensors
+    from dcnr.runtime.home.totals import Totals
 
     folder = home or joined_home()
     _joined(folder)
@@ -318,10 +319,10 @@ def pause(
 def leave(home: PNodeHomeOption = None) -> None:
     """Leave the community. Ends the PNode and deletes the files of its sessions, models and documents; its identity stays in its home folder."""
     from dcnr.cli.service.lifecycle import end_pnode, remove_services_of
-    from dcnr.roles.forgetting import forget_documents
-    from dcnr.roles.joining import leave as forget
-    from dcnr.system.home_cleanup import clear
-    from dcnr.system.settings import PAUSED
+    from dcnr.pnode.process.settings import PAUSED
+    from dcnr.runtime.home.home_cleanup import clear
+    from dcnr.runtime.process.forgetting import forget_documents
+    from dcnr.runtime.process.joining import leave as forget
 
     folder = home or joined_home()
     community = _joined(folder).community

@@ -227,7 +227,7 @@ def read(path: Path, contexts: Contexts) -> FileLayer:
     """Reads a config file. Raises :class:`ConfigError` with the file and key of every unknown key and invalid value."""
     import tomllib
 
-    from dcnr.decoding import decoded
+    from dcnr.base.decoding import decoded
     from dcnr.errors import InvalidData
 
     try:
@@ -329,7 +329,7 @@ def _lines(text: str) -> dict[tuple[str, ...], int]:
 
 def nearest_name(name: str, known: Iterable[str], otherwise: str = "") -> str:
     # Imported here, so that only a typo pays for loading it.
-    from dcnr.name_lists import nearest
+    from dcnr.base.name_lists import nearest
 
     return nearest(name, list(known), otherwise)
 

@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli.flags import headings
 from dcnr.cli.options import JsonOption, KeepAwakeOption, KeepServingOption, PNodeHomeOption
 from dcnr.cli.show.output import duration, moment, print_fields, print_json, say, size, warn
-from dcnr.config import LIMITS
 from dcnr.errors import UsageError
-from dcnr.roles.state import joined_home
-from dcnr.system.home_lock import user_of
+from dcnr.runtime.home.home_lock import user_of
+from dcnr.runtime.process.state import joined_home
 
 if TYPE_CHECKING:
     from dcnr.pnode.limits import VolunteerLimits
-    from dcnr.system.totals import Totals
+    from dcnr.runtime.home.totals import Totals
 
 
 def _value(metavar: str, about: str) -> Any:
@@ -56,8 +56,8 @@ def limits(
     value off removes a limit.
     """
     given = locals()
-    from dcnr.system import settings
-    from dcnr.system.totals import Totals
+    from dcnr.pnode.process import settings
+    from dcnr.runtime.home.totals import Totals
 
     folder = home or joined_home()
     if home is not None and not home.is_dir():
@@ -108,8 +108,8 @@ def _describe(limits: VolunteerLimits) -> dict[str, str]:
 
 def _given(totals: Totals, folder: Path, *, running: bool) -> dict[str, str]:
     """Describes the PNode's status and totals."""
-    from dcnr.system.sensors import month
-    from dcnr.system.totals import has_current_status
+    from dcnr.runtime.home.sensors import month
+    from dcnr.runtime.home.totals import has_current_status
 
     fields = {"status": f"no PNode runs with home {folder}"}
     if running:

@@ -15,6 +15,7 @@ from typing import Annotated, Any, NoReturn
 import typer
 import typer.main
 
+from dcnr.base.platform import files, processes
 from dcnr.cli import (
     backup,
     charter,
@@ -61,8 +62,7 @@ from dcnr.cli.show.output import EXIT_INTERRUPTED, Debug, Verbose, reporting_err
 from dcnr.devtools import simulate
 from dcnr.devtools.bench import bench
 from dcnr.devtools.faults import chaos, demo
-from dcnr.platform import files, processes
-from dcnr.roles.state import protect_user_folders
+from dcnr.runtime.process.state import protect_user_folders
 
 _RESTARTING = frozenset({"join", "pnode"})
 """The commands whose process may replace itself, as after a hang."""

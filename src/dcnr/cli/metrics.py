@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dcnr.base.installation import extra_command
 from dcnr.cli.gateway import has_packages, open_keys
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unavailable, UsageError
-from dcnr.installation import extra_command
-from dcnr.system.addresses import PORT_MOST, is_local, parse_listen
+from dcnr.runtime.home.addresses import PORT_MOST, is_local, parse_listen
 
 if TYPE_CHECKING:
-    from dcnr.roles.metrics.endpoint import MetricsEndpoint
+    from dcnr.gateway.metrics_endpoint import MetricsEndpoint
 
 KEYS = "metrics-keys"
 """Name of the file in a home folder with the keys that scrapes need at an address that other machines reach."""
@@ -51,8 +51,8 @@ def open_metrics(text: str | None, home: Path, key_file: Path | None = None) -> 
             raise UsageError("--metrics-key-file needs --metrics")
         return None
     listen = parse_metrics(text)
-    from dcnr.roles.metrics.endpoint import MetricsEndpoint
-    from dcnr.roles.web import address_of, listening
+    from dcnr.gateway.metrics_endpoint import MetricsEndpoint
+    from dcnr.gateway.web_server import address_of, listening
 
     with listening(listen) as listener:
         url = f"http://{address_of(listen, listener)}/metrics"

@@ -118,9 +118,9 @@ def show(
     json: JsonOption = False,
 ) -> None:
     """Show a model's VNodes, or a release's license and provenance."""
+    from dcnr.community.people.provenance import contributions
     from dcnr.model.analysis import analyse
     from dcnr.model.positions import positions
-    from dcnr.people.provenance import contributions
 
     with open_client(network) as net:
         try:

@@ -36,17 +36,17 @@ def check(
     Checks the tokenizer, the chat template, the float32 reference and the int8 kernels, one layer at a time, so that the model need not fit
     in memory. Prints a report without private paths, and exits with 1 if a part deviates.
     """
+    from dcnr.base.installation import pip_command, torch_command
     from dcnr.cli.doctor.numeric import cpu
-    from dcnr.huggingface import read_pretrained
-    from dcnr.huggingface.fields import CONFIG
-    from dcnr.huggingface.small_files import file_in, read_json
-    from dcnr.installation import pip_command, torch_command
+    from dcnr.compute.formats import read_pretrained
+    from dcnr.compute.formats.fields import CONFIG
+    from dcnr.compute.formats.small_files import file_in, read_json
     from dcnr.model.weight_formats import DEFAULT_FORMAT
-    from dcnr.roles.serving import chosen_backend
-    from dcnr.roles.serving_threads import serving_threads
+    from dcnr.pnode.process.serving import chosen_backend
+    from dcnr.pnode.process.serving_threads import serving_threads
 
     try:
-        from dcnr.verification.model_check.comparison import compare
+        from dcnr.cli.verification.model_check.comparison import compare
     except ImportError as error:
         install = torch_command() if error.name == "torch" else pip_command("--upgrade", "transformers")
         raise Unavailable(f"the check needs torch and transformers ({error.msg}): {install}") from error
@@ -80,10 +80,10 @@ def check(
 
 def _folder(source: str, revision: str, yes: bool) -> Path:
     """Returns the folder of a model. That of a hub model is downloaded first, after a confirmation unless ``yes``."""
-    from dcnr.huggingface import hub, read_definition
-    from dcnr.huggingface.adapters import is_adapter
-    from dcnr.huggingface.gguf.sources import GgufSource
-    from dcnr.huggingface.sources import locate, resolved
+    from dcnr.compute.formats import hub, read_definition
+    from dcnr.compute.formats.adapters import is_adapter
+    from dcnr.compute.formats.gguf.sources import GgufSource
+    from dcnr.compute.formats.sources import locate, resolved
 
     try:
         found = resolved(locate(source, revision))

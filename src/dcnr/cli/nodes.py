@@ -62,10 +62,10 @@ def nodes(
         return
     if export is not None and not credit:
         raise UsageError("--export writes the credit of the PNodes: add --credit")
-    from dcnr.membership.health import UNREACHABLE_ADVICE
-    from dcnr.membership.names import Names, name_of
-    from dcnr.membership.reachability import in_words
-    from dcnr.protocol.heartbeats import describe_replica
+    from dcnr.community.membership.health import UNREACHABLE_ADVICE
+    from dcnr.community.membership.names import Names, name_of
+    from dcnr.community.membership.reachability import in_words
+    from dcnr.protocol.messages.heartbeats import describe_replica
 
     with open_client(network) as net:
         if credit:
@@ -216,9 +216,9 @@ def nodes(
 
 def _slower_sessions(net: Client, infos: Sequence[NodeInfo]) -> list[str]:
     """Returns the advice for each running session that would be faster with ``--exact mixed``."""
+    from dcnr.cli.planning.candidates import usable
+    from dcnr.cli.planning.remarks import mixed_remark
     from dcnr.orchestrator.placement.numeric_classes import are_alike
-    from dcnr.planning.candidates import usable
-    from dcnr.planning.remarks import mixed_remark
 
     if are_alike(usable(infos)):
         return []
@@ -280,7 +280,7 @@ def node_state(info: NodeInfo) -> str:
 
 def _credit(net: Client, export: Path | None, *, json: bool) -> None:
     from dcnr.cli.show.credit import print_credits
-    from dcnr.membership.names import names_by_id
+    from dcnr.community.membership.names import names_by_id
 
     ledger, names = net.credit(entries=export is not None), names_by_id(net.nodes())
     if export is not None:
@@ -307,7 +307,7 @@ def drain(
 ) -> None:
     """Move the VNodes of a PNode to others after the current step. It gets no new ones until it restarts, or until
     --undo."""
-    from dcnr.membership.names import Names
+    from dcnr.community.membership.names import Names
 
     with open_client(network) as net:
         before = {info.descriptor.peer: info for info in net.nodes()}
@@ -323,7 +323,7 @@ def propose(
     network: NetworkOption = None,
 ) -> None:
     """Ask a person whether a machine is hers. Once she accepts it on her page, it reads what she may, and helps with the community's data."""
-    from dcnr.membership.names import Names
+    from dcnr.community.membership.names import Names
 
     with open_client(network) as net:
         infos = net.nodes()
@@ -340,7 +340,7 @@ def block(
     network: NetworkOption = None,
 ) -> None:
     """Exclude a PNode from the community. Its connections end, no member accepts it any more, and its invite admits nobody else."""
-    from dcnr.membership.names import Names
+    from dcnr.community.membership.names import Names
 
     with open_client(network) as net:
         infos = net.nodes()

@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
+from dcnr.base.privacy import Audience
 from dcnr.model.lora import BASE_PRECISIONS
-from dcnr.privacy import Audience
-from dcnr.training.recipe import OPTIMIZERS
+from dcnr.model.recipe.recipe import OPTIMIZERS
 
 # --- of most commands ----------------------------------------------------------------------------------------
 

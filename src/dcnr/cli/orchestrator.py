@@ -21,8 +21,8 @@ from dcnr.cli.options import (
 )
 from dcnr.cli.show.standbys import advise_founder
 from dcnr.errors import NotInThisVersion, UsageError
-from dcnr.roles.state import state_folder
-from dcnr.system.addresses import is_local, parse_hosts, parse_listen
+from dcnr.runtime.home.addresses import is_local, parse_hosts, parse_listen
+from dcnr.runtime.process.state import state_folder
 
 
 @headings(
@@ -68,7 +68,7 @@ def orchestrator(
 
     At an address that other machines reach, it serves a community: `dcnr invite` prints how others join it.
     """
-    from dcnr.roles.orchestrator import run_orchestrator
+    from dcnr.orchestrator.process.main import run_orchestrator
 
     if bootstrap:
         raise NotInThisVersion(
@@ -106,7 +106,7 @@ def read_charters(path: Path | None) -> tuple[bytes, ...]:
     """Reads the signed versions in a charter file. Raises :class:`~dcnr.errors.ProtocolError`, ``OSError``."""
     if path is None:
         return ()
-    from dcnr.system.charter_files import from_file
+    from dcnr.runtime.home.charter_files import from_file
 
     return from_file(path.read_bytes())
 

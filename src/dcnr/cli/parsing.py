@@ -10,14 +10,14 @@ from inspect import signature
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dcnr.config import GROUP_SECRET_DIGITS
-from dcnr.decoding import decoded
+from dcnr.base.decoding import decoded
+from dcnr.base.limits import GROUP_SECRET_DIGITS
+from dcnr.community.membership.invite import SCHEME, Invite, is_invite, parse_invite
 from dcnr.errors import UsageError
-from dcnr.membership.invite import SCHEME, Invite, is_invite, parse_invite
 from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
-from dcnr.system.addresses import hide_argument, parse_listen
-from dcnr.training.recipe import OPTIMIZERS, Optimizer
+from dcnr.model.recipe.recipe import OPTIMIZERS, Optimizer
+from dcnr.runtime.home.addresses import hide_argument, parse_listen
 
 if TYPE_CHECKING:
     from dcnr.model.network import Network

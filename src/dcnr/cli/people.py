@@ -30,11 +30,11 @@ from dcnr.cli.show.output import (
 )
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.standby import block
+from dcnr.community.membership.reachability import is_private
+from dcnr.community.people.directory import PEOPLE_MOST, key_sha256, no_key
+from dcnr.community.people.joining import DAYS, DAYS_MOST, USES, link_id
 from dcnr.errors import UsageError
 from dcnr.gateway.links import JOIN, join_links, personal_links
-from dcnr.membership.reachability import is_private
-from dcnr.people.directory import PEOPLE_MOST, key_sha256, no_key
-from dcnr.people.joining import DAYS, DAYS_MOST, USES, link_id
 
 _BLOCK = "Until it has caught up, its operator can refuse the old key with:  dcnr people block NAME"
 
@@ -89,7 +89,7 @@ def _print_key(name: str, url: str, network: str | None, json: bool, *, renew: b
 
 
 def _warn_of_address(url: str) -> None:
-    from dcnr.roles.web import plain_url
+    from dcnr.gateway.web_server import plain_url
 
     if not url:
         warn(

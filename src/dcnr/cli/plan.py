@@ -31,8 +31,8 @@ from dcnr.cli.show.progress import progress_bar
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NoCapacity, UsageError
 from dcnr.model.lora import implied_lora
-from dcnr.training.options import DATA, FINE_TUNING, LENGTH, OPTIMIZER, PARALLELISM
-from dcnr.training.recipe import DELAY_FROM_SCRATCH, NOT_REPEATABLE
+from dcnr.model.recipe.options import DATA, FINE_TUNING, LENGTH, OPTIMIZER, PARALLELISM
+from dcnr.model.recipe.recipe import DELAY_FROM_SCRATCH, NOT_REPEATABLE
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -98,17 +98,17 @@ def plan(
     Also shows the bytes that a step sends between pipeline stages, and whether data-parallel training would be faster. With --lora,
     --parallel data, --steps or --epochs: the time, memory and disk space of the whole session, and the machines that it can occupy.
     """
+    from dcnr.cli.planning.audience import left_out, planned_standing
+    from dcnr.cli.planning.candidates import read_pnodes, readers, unfit_reason, usable
+    from dcnr.cli.planning.forecast import data_parallel_forecast
+    from dcnr.cli.planning.home_links import NEEDLESS, has_slow_links, home_links_forecast
+    from dcnr.cli.planning.inputs import planned_data, planned_model, planned_recipe
+    from dcnr.cli.planning.memory import inference_fit
+    from dcnr.cli.planning.remarks import mixed_advice
+    from dcnr.cli.planning.session import session_forecast
+    from dcnr.cli.planning.training import plan_training
     from dcnr.client.base_precision import with_base_precision
-    from dcnr.membership.names import Names
-    from dcnr.planning.audience import left_out, planned_standing
-    from dcnr.planning.candidates import read_pnodes, readers, unfit_reason, usable
-    from dcnr.planning.forecast import data_parallel_forecast
-    from dcnr.planning.home_links import NEEDLESS, has_slow_links, home_links_forecast
-    from dcnr.planning.inputs import planned_data, planned_model, planned_recipe
-    from dcnr.planning.memory import inference_fit
-    from dcnr.planning.remarks import mixed_advice
-    from dcnr.planning.session import session_forecast
-    from dcnr.planning.training import plan_training
+    from dcnr.community.membership.names import Names
 
     redundancy = options.pop("redundancy")
     chosen = TrainOptions(

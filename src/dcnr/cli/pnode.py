@@ -14,10 +14,10 @@ from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
 from dcnr.cli.options import ORCHESTRATOR, GroupOption, InsecureOption
 from dcnr.cli.parsing import parse_group, typed_invite
 from dcnr.cli.show.output import say
+from dcnr.community.membership.invite import is_invite
 from dcnr.errors import UsageError
-from dcnr.membership.invite import is_invite
-from dcnr.roles.state import state_folder
-from dcnr.system.addresses import parse_listen, parse_names, parse_ports
+from dcnr.runtime.home.addresses import parse_listen, parse_names, parse_ports
+from dcnr.runtime.process.state import state_folder
 
 
 @headings(
@@ -67,7 +67,7 @@ def pnode(
     if group:
         if metrics:
             raise UsageError("a group machine has no metrics: use --metrics at its leader")
-        from dcnr.roles.group import MEMBER_OPTIONS, run_member
+        from dcnr.pnode.process.group import MEMBER_OPTIONS, run_member
 
         secret, leader = parse_group(group, options["lead"])
         lent = {name: options[name] for name in MEMBER_OPTIONS}
@@ -79,7 +79,7 @@ def pnode(
         raise UsageError(
             "--data-from cannot be combined with --http-proxy: the address of a web server could not be checked"
         )
-    from dcnr.roles.pnode import run_pnode
+    from dcnr.pnode.process.main import run_pnode
 
     home = home or state_folder() / "pnode"
     run_pnode(

@@ -20,7 +20,7 @@ _LIKE_ID = re.compile(r"[0-9a-f]{4,}")
 def named_id(text: str, nodes: Sequence[NodeInfo]) -> str:
     """Returns the id of the PNode with the name ``text``, or else ``text``. Raises :class:`UnknownName` if several have
     that name, in any case, because names are not unique."""
-    from dcnr.membership.names import name_of
+    from dcnr.community.membership.names import name_of
 
     if any(info.descriptor.peer.startswith(text) for info in nodes):
         return text
@@ -39,8 +39,8 @@ def ambiguous(name: str, named: Sequence[NodeInfo]) -> UnknownName:
 
 def identified(info: NodeInfo) -> str:
     """Describes a PNode so that it can be told from another one with its name: by id, state and address."""
-    from dcnr.membership.names import name_of
-    from dcnr.membership.reachability import in_words
+    from dcnr.community.membership.names import name_of
+    from dcnr.community.membership.reachability import in_words
 
     address = printable(in_words(info.descriptor.addresses))
     return f"{info.descriptor.peer[:12]} ({name_of(info)}, {info.colour}, address {address})"

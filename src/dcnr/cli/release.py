@@ -13,16 +13,16 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_fields, print_json, print_result, print_table, say, size, warn
 from dcnr.cli.show.progress import progress_bar
-from dcnr.training.recipe import NOT_REPEATABLE
+from dcnr.model.recipe.recipe import NOT_REPEATABLE
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
-    from dcnr.session.release import Release, ReleaseInfo
+    from dcnr.protocol.session.release import Release, ReleaseInfo
 
 
 def release_facts(info: ReleaseInfo) -> dict[str, Any]:
     """Returns the fields of a release for ``--json``."""
-    from dcnr.training.release_metadata import base_precision_of
+    from dcnr.model.recipe.release_metadata import base_precision_of
 
     release, lora = info.release, info.release.lora
     return {
@@ -113,9 +113,9 @@ def print_releases(releases: Sequence[ReleaseInfo]) -> None:
 
 def warn_of_old_import(net: Client, release: Release) -> None:
     """Warns if importing the release again could correct its chat prompts."""
-    from dcnr.data.text import load_tokenizer
-    from dcnr.inference.special_tokens import import_advice
-    from dcnr.training.release_metadata import TOKENIZER_CONFIG
+    from dcnr.compute.datasets.text import load_tokenizer
+    from dcnr.compute.inference.special_tokens import import_advice
+    from dcnr.model.recipe.release_metadata import TOKENIZER_CONFIG
 
     if release.chat_template and release.reads and TOKENIZER_CONFIG not in release.generation:
         added = load_tokenizer(net.weights(release.id).tokenizer).added
@@ -124,8 +124,8 @@ def warn_of_old_import(net: Client, release: Release) -> None:
 
 
 def print_release(info: ReleaseInfo, details: dict[str, str] | None = None) -> None:
-    from dcnr.inference.sampling_defaults import not_followed
-    from dcnr.training.release_metadata import ADAPTER, TOKENIZER_CONFIG, base_precision_of, is_mixed
+    from dcnr.compute.inference.sampling_defaults import not_followed
+    from dcnr.model.recipe.release_metadata import ADAPTER, TOKENIZER_CONFIG, base_precision_of, is_mixed
 
     release = info.release
     defaults = dict(release.generation)

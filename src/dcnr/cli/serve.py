@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dcnr.base.platform.durable import portable_name
 from dcnr.cli.chat import running_network
 from dcnr.cli.default_model import CONTEXT, default_model
 from dcnr.cli.gateway import (
@@ -27,9 +28,8 @@ from dcnr.cli.layers import precedence
 from dcnr.cli.options import NetworkOption, YesOption
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import AddressInUse, UsageError
-from dcnr.platform.durable import portable_name
-from dcnr.roles.state import state_folder
-from dcnr.system.addresses import parse_listen
+from dcnr.runtime.home.addresses import parse_listen
+from dcnr.runtime.process.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -73,11 +73,11 @@ def serve(
     check_precision(serve_precision)
     exposure, state = Exposure.of(listen, "", None, None), state_folder()
     keys = open_keys(exposure.url(listen), api_key_file or (state / "gateway" / KEYS if exposure.needs_keys else None))
-    from dcnr.huggingface.sources import is_published
-    from dcnr.planning.community_training import forecast
-    from dcnr.roles.client import connect
-    from dcnr.roles.gateway import run_gateway
-    from dcnr.roles.web import listening
+    from dcnr.cli.planning.community_training import forecast
+    from dcnr.client.wiring import connect
+    from dcnr.compute.formats.sources import is_published
+    from dcnr.gateway.process import run_gateway
+    from dcnr.gateway.web_server import listening
 
     is_folder = bool(name) and any(Path(name, file).is_file() for file in ("config.json", "adapter_config.json"))
     if not (is_folder or is_published(name)) and (name.startswith((".", "/", "~")) or name.lower().endswith(".gguf")):

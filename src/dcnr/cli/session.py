@@ -31,11 +31,11 @@ from dcnr.cli.show.output import (
 )
 from dcnr.cli.show.session import audit_facts, audits_in_words, in_words, session_facts
 from dcnr.errors import DCNRError, UsageError
-from dcnr.training.recipe import NOT_REPEATABLE
+from dcnr.model.recipe.recipe import NOT_REPEATABLE
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Run
-    from dcnr.session.record import InitialCheckpoint
+    from dcnr.protocol.session.record import InitialCheckpoint
 
 app = typer.Typer(help="List, follow, stop, resume and verify training runs.", no_args_is_help=True)
 
@@ -46,8 +46,8 @@ DETAILS = ("committed step", "epoch", "owner", "owner addresses", "log entries")
 @app.command("list")
 def list_sessions(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List all sessions, newest last. An unnamed one shows its model's name. --verbose adds columns."""
-    from dcnr.membership.names import Names
-    from dcnr.session.events import REQUESTED
+    from dcnr.community.membership.names import Names
+    from dcnr.protocol.session.events import REQUESTED
 
     with open_client(network) as net:
         every = [session_facts(info) for info in net.sessions()]
@@ -87,11 +87,11 @@ def _shown_loss(loss: float | None) -> str:
 def show(session: SessionArgument, network: NetworkOption = None, json: JsonOption = False) -> None:
     """Show the state, recipe and placement of a session."""
     from dcnr.client.description import describe
-    from dcnr.membership.names import Names
-    from dcnr.session.events import Evaluated, parse
-    from dcnr.session.log import Entry, trained
-    from dcnr.session.record import Record
-    from dcnr.session.release import shown_source
+    from dcnr.community.membership.names import Names
+    from dcnr.protocol.session.events import Evaluated, parse
+    from dcnr.protocol.session.log import Entry, trained
+    from dcnr.protocol.session.record import Record
+    from dcnr.protocol.session.release import shown_source
 
     with open_client(network) as net:
         run = net.session(session)
@@ -341,7 +341,7 @@ def verify(
     or before S, or at the initial weights. The newest two checkpoints are stored. For a session with --exact mixed, the
     distances of losses and weights are reported instead.
     """
-    from dcnr.verification.session import collect, recompute
+    from dcnr.cli.verification.session import collect, recompute
 
     check_range(first, last)
     with open_client(network) as net:
@@ -425,8 +425,8 @@ def compare(
 
 
 def _read(run: Run) -> ComparedSession:
-    from dcnr.session.log import Entry, trained
-    from dcnr.session.record import Record
+    from dcnr.protocol.session.log import Entry, trained
+    from dcnr.protocol.session.record import Record
 
     info, files = run.info(), run.files()
     record = Record.from_bytes(files.record)
@@ -462,7 +462,7 @@ def _read(run: Run) -> ComparedSession:
 
 def _init_from(source: InitialCheckpoint | None, release_name: str) -> str | None:
     """The initial weights of a session as ``--init-from`` takes them."""
-    from dcnr.session.release import release_in
+    from dcnr.protocol.session.release import release_in
 
     if source is None:
         return None

@@ -16,11 +16,11 @@ from urllib.parse import quote
 
 import typer
 
+from dcnr.base.platform.durable import replace_whole
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import NetworkOption, SessionArgument
 from dcnr.cli.show.output import warn
 from dcnr.errors import SessionFailed, Unavailable
-from dcnr.platform.durable import replace_whole
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -54,7 +54,7 @@ def export(
 def read_curves(net: Client, session: str) -> Curves:
     """Reads a session's history from its owner, which has one value for each step: the newest, if the step was recomputed."""
     from dcnr.cli.show.log_dir import scalars_of
-    from dcnr.session.events import Evaluated, StepDone, Waiting
+    from dcnr.protocol.session.events import Evaluated, StepDone, Waiting
 
     run = net.session(session)
     info = run.info()

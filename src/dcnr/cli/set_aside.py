@@ -14,7 +14,7 @@ from dcnr.cli.founding.questions import parse_yes, prompt
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, print_table, printable, say, warn
 from dcnr.errors import DCNRError, Refused, UnknownName
-from dcnr.roles.state import copy_home, joined_home, standby_home
+from dcnr.runtime.process.state import copy_home, joined_home, standby_home
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -73,7 +73,7 @@ def _local_copies() -> list[Path]:
 
 def _upload_releases(net: Client, decisions: Sequence[SetAsideDecision], folders: Sequence[Path]) -> None:
     """Uploads the files of the releases that these decisions add, as far as one of the folders has them."""
-    from dcnr.session.release import Release, description_key
+    from dcnr.protocol.session.release import Release, description_key
 
     for decision in decisions:
         if not decision.release:

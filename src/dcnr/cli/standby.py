@@ -42,9 +42,9 @@ from dcnr.cli.show.charter import print_changes, say_next
 from dcnr.cli.show.output import duration, printable, say, warn
 from dcnr.cli.show.standbys import advise_on_replaced
 from dcnr.errors import DCNRError, Refused, Unavailable, UnknownName, UsageError
-from dcnr.roles.https.domain import domain_of
-from dcnr.roles.state import joined_home, standby_home
-from dcnr.system.addresses import parse_listen
+from dcnr.gateway.https.domain import domain_of
+from dcnr.runtime.home.addresses import parse_listen
+from dcnr.runtime.process.state import joined_home, standby_home
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import Message, StandbyState
@@ -102,7 +102,7 @@ def standby(
     It sees everything that the store has, so it starts when the charter names it. While the store is away, it places replicas and queues
     submissions. `dcnr store take-over` makes it the store.
     """
-    from dcnr.system.settings import parse_limits
+    from dcnr.pnode.process.settings import parse_limits
 
     folder, listen = home or standby_home(), parse_listen(listen)
     limits = parse_limits({name: value for name, value in {"disk": disk, "up": up, "down": down}.items() if value})
@@ -116,10 +116,10 @@ def standby(
         accept_terms,
     )
     keys = open_keys(exposure.url(exposure.listen), api_key_file or folder / KEYS)
-    from dcnr.planning.community_training import forecast
-    from dcnr.roles.gateway import GatewayOptions
-    from dcnr.roles.standby import run_standby
-    from dcnr.roles.standby_process import StandbyOptions
+    from dcnr.cli.planning.community_training import forecast
+    from dcnr.gateway.process import GatewayOptions
+    from dcnr.orchestrator.process.standby import StandbyOptions
+    from dcnr.orchestrator.process.standby_main import run_standby
 
     def tell(sentence: str) -> None:
         warn(f"{time.strftime('%H:%M:%S')}  {printable(sentence)}")
@@ -156,7 +156,7 @@ def standby(
 def _call(address: str, message: Message) -> Any:
     import asyncio
 
-    from dcnr.transport.grpc.client import OrchestratorClient
+    from dcnr.runtime.transport.grpc.client import OrchestratorClient
 
     async def call() -> Any:
         async with OrchestratorClient(address) as client:
@@ -180,10 +180,10 @@ def take_over(
 
     Changes that it has not copied only return with another standby or the old store. The command refuses while the store answers, or if a standby that answers is fresher.
     """
+    from dcnr.cli.charter_drafts import read_files, signed_draft, standby_key
+    from dcnr.community.trust.takeover import takeover_charter
     from dcnr.protocol import messages as m
-    from dcnr.system.charter_drafts import read_files, signed_draft, standby_key
-    from dcnr.system.charter_files import read_draft, seal
-    from dcnr.trust.takeover import takeover_charter
+    from dcnr.runtime.home.charter_files import read_draft, seal
 
     folder = home or standby_home()
     if key is not None and not key.is_file():
@@ -276,13 +276,13 @@ def block(
     """Refuse a person's key at this machine's standby. It needs no store, and holds until the key is renewed or this machine takes over."""
     from contextlib import suppress
 
+    from dcnr.community.people.directory import Directory, key_sha256
+    from dcnr.community.people.labels import text_of
+    from dcnr.community.people.log import text_key
     from dcnr.errors import AlreadyExists, NotFound
-    from dcnr.people.directory import Directory, key_sha256
-    from dcnr.people.labels import text_of
-    from dcnr.people.log import text_key
-    from dcnr.session.standby import BLOCKED
-    from dcnr.store.folder import FolderStore
-    from dcnr.store.mirror.markers import BEGUN, SOURCE
+    from dcnr.protocol.session.standby import BLOCKED
+    from dcnr.runtime.store.folder import FolderStore
+    from dcnr.runtime.store.replication.markers import BEGUN, SOURCE
 
     root = (home or standby_home()).absolute() / "store"
     if not (root / SOURCE).exists() or (root / BEGUN).exists():

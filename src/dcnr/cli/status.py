@@ -20,8 +20,8 @@ from dcnr.errors import Unavailable, Unreachable
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
+    from dcnr.community.trust.charter import Charter
     from dcnr.protocol.messages import StandbyState
-    from dcnr.trust.charter import Charter
 
 
 def status(network: NetworkOption = None, json: JsonOption = False) -> None:
@@ -30,9 +30,9 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
     Also shows its version and disk, the addresses of the other orchestrators on its store, the state of each standby, and the guests' machines.
     """
     from dcnr.client.requests import ENDED_STATES
-    from dcnr.membership.health import domains as domains_of
-    from dcnr.membership.health import is_alone_on_bucket
-    from dcnr.membership.names import Names
+    from dcnr.community.membership.health import domains as domains_of
+    from dcnr.community.membership.health import is_alone_on_bucket
+    from dcnr.community.membership.names import Names
 
     with _advising_on_loss(network), open_client(network) as net:
         now = net.status(people=True)
@@ -130,7 +130,7 @@ def _described(standby: StandbyState) -> str:
 @contextmanager
 def _advising_on_loss(network: str | None) -> Iterator[None]:
     """Points to this machine's copy of the community if the server does not answer."""
-    from dcnr.roles.state import copy_home, joined_home
+    from dcnr.runtime.process.state import copy_home, joined_home
 
     try:
         yield
@@ -141,6 +141,6 @@ def _advising_on_loss(network: str | None) -> Iterator[None]:
 
 
 def _charter(net: Client) -> Charter:
-    from dcnr.system.charter_files import read_draft
+    from dcnr.runtime.home.charter_files import read_draft
 
     return read_draft(net.charters()).charters.current

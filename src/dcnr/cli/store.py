@@ -17,11 +17,11 @@ from dcnr.cli.set_aside import accept
 from dcnr.cli.show.output import EXIT_FAILURE, print_json, printable, say, warn
 from dcnr.cli.standby import take_over
 from dcnr.errors import DCNRError, StoreError, Unreachable, UsageError
-from dcnr.roles.state import state_folder
+from dcnr.runtime.process.state import state_folder
 
 if TYPE_CHECKING:
-    from dcnr.runtime.ports import Store
-    from dcnr.store.mirror.checking import Finding
+    from dcnr.runtime.driver.ports import Store
+    from dcnr.runtime.store.mirror.checking import Finding
 
 app = typer.Typer(
     help="Check, repair, clean, compare or take over a store. A store holds checkpoints, logs and datasets.",
@@ -83,14 +83,14 @@ def _default_store(network: str | None) -> str:
 
 async def _open(url: str) -> Store:
     """Opens an existing store; never creates one."""
-    from dcnr.store.opening import open_other
+    from dcnr.runtime.store.opening import open_other
 
     return await open_other(os.environ, url, False)
 
 
 async def _check(url: str, repair: bool, network: str | None) -> tuple[list[Finding], set[str]]:
     """Checks a store and optionally repairs it. Returns all findings, and the keys of the objects that remain missing or damaged."""
-    from dcnr.store.mirror import checking
+    from dcnr.runtime.store.mirror import checking
 
     store = await _open(url)
     other = await _partner(store)
@@ -104,7 +104,7 @@ async def _check(url: str, repair: bool, network: str | None) -> tuple[list[Find
 
 async def _partner(store: Store) -> Store | None:
     """The mirror of a store, or the store of a mirror."""
-    from dcnr.store.mirror import markers
+    from dcnr.runtime.store.replication import markers
 
     source, url = await markers.source_of(store), await markers.mirror_of(store)
     try:
@@ -124,7 +124,7 @@ async def _recall(store: Store, keys: set[str], network: str | None) -> set[str]
     """Asks the PNodes to upload the VNode states among ``keys`` again. Returns the keys that are still missing."""
     import asyncio
 
-    from dcnr.store.mirror.layout import hash_in
+    from dcnr.runtime.store.replication.layout import hash_in
 
     states = {key: sha256 for key in keys if "/objects/" in key and (sha256 := hash_in(key))}
 
@@ -167,7 +167,7 @@ def compare(
     """List the differences between two stores. Compares sessions, datasets, releases, charters, members and exclusions."""
     import asyncio
 
-    from dcnr.store.mirror.comparing import differences
+    from dcnr.runtime.store.mirror.comparing import differences
 
     async def compared() -> dict[str, tuple[str, str]]:
         return await differences(await _open(first), await _open(second))

@@ -17,8 +17,8 @@ def suggest(pnodes: PnodesOption = None, network: NetworkOption = None, json: Js
 
     Predicts the memory, the tokens per second and the hours of fine-tuning for a few recommended models. Downloads nothing.
     """
-    from dcnr.planning.candidates import read_pnodes, usable
-    from dcnr.planning.recommended import (
+    from dcnr.cli.planning.candidates import read_pnodes, usable
+    from dcnr.cli.planning.recommended import (
         FOR_DOCUMENTS,
         FOR_DOCUMENTS_CONFIG,
         RECOMMENDED,
@@ -26,7 +26,7 @@ def suggest(pnodes: PnodesOption = None, network: NetworkOption = None, json: Js
         in_q4_k_m,
         unquantized,
     )
-    from dcnr.planning.suggestions import DATA, fine_tuning_forecast, serving_forecast, stored_bytes
+    from dcnr.cli.planning.suggestions import DATA, fine_tuning_forecast, serving_forecast, stored_bytes
 
     if pnodes is None:
         with open_client(network) as net:

@@ -6,13 +6,13 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from dcnr.base.platform.durable import remove, replacing
 from dcnr.cli.identity import open_identity
-from dcnr.platform.durable import remove, replacing
 
 if TYPE_CHECKING:
-    from dcnr.membership.identity import Signer
-    from dcnr.system.charter_files import Draft
-    from dcnr.trust.charter import Charters
+    from dcnr.community.membership.identity import Signer
+    from dcnr.community.trust.charter import Charters
+    from dcnr.runtime.home.charter_files import Draft
 
 
 def key_file(backup: Path) -> Path:
@@ -25,7 +25,7 @@ def charter_file(backup: Path) -> Path:
 
 def propose(backup: Path, charters: Charters, signer: Signer | None) -> Draft:
     """Writes both files anew. ``charters``: the backup's, which those that this machine knows extend. ``signer`` signs if it counts."""
-    from dcnr.roles.joining import known_charters
+    from dcnr.runtime.process.joining import known_charters
 
     known = known_charters(charters)
     remove(key_file(backup))
@@ -37,7 +37,7 @@ def propose(backup: Path, charters: Charters, signer: Signer | None) -> Draft:
 def rebased(draft: Draft, signer: Signer) -> Draft | None:
     """Returns a takeover that follows the newest charter on this machine, if the draft is one that has missed versions and so forks the
     charter. ``None`` = it is no such draft, or the signer has no say."""
-    from dcnr.roles.joining import known_charters
+    from dcnr.runtime.process.joining import known_charters
 
     takeover = draft.newest.charter
     if not takeover.takeover:
@@ -51,15 +51,15 @@ def rebased(draft: Draft, signer: Signer) -> Draft | None:
 
 
 def _takeover(charters: Charters, key: str, signer: Signer | None) -> Draft:
-    from dcnr.system.charter_drafts import signed_draft
-    from dcnr.trust.takeover import takeover_charter
+    from dcnr.cli.charter_drafts import signed_draft
+    from dcnr.community.trust.takeover import takeover_charter
 
     return signed_draft(takeover_charter(charters, key, time.time()), charters.envelopes, signer)
 
 
 def save(path: Path, draft: Draft) -> None:
     """Writes a charter file that only its owner can read: whoever shows a signed takeover to the community ends its server."""
-    from dcnr.system.charter_files import to_file
+    from dcnr.runtime.home.charter_files import to_file
 
     with replacing(path, durable=True) as file:
         file.write(to_file(draft.envelopes))

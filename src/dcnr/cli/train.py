@@ -34,9 +34,9 @@ from dcnr.cli.vote import open_after_training
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.model.lora import LoRA, implied_lora
-from dcnr.system.addresses import parse_names
-from dcnr.training.options import DATA, EVALUATION, FINE_TUNING, LENGTH, MODEL, OPTIMIZER, PARALLELISM
-from dcnr.training.recipe import EXACT, MIXED, NOT_REPEATABLE, SCHEDULES, Schedule
+from dcnr.model.recipe.options import DATA, EVALUATION, FINE_TUNING, LENGTH, MODEL, OPTIMIZER, PARALLELISM
+from dcnr.model.recipe.recipe import EXACT, MIXED, NOT_REPEATABLE, SCHEDULES, Schedule
+from dcnr.runtime.home.addresses import parse_names
 
 BUILT = {"--mode": ("exact",), "--exact": EXACT, "--replicas": ("1",)}
 """For each option of ``dcnr train`` that has values reserved for later versions, the values that work now."""
@@ -167,16 +167,16 @@ def train(
     **options: Any,
 ) -> None:
     """Train a model and show the progress. Ctrl-C detaches; the session continues."""
+    from dcnr.cli.planning.remarks import idle_remark, left_out_remark, links_remark, mixed_remark
     from dcnr.cli.show.display import follow_or_detach
     from dcnr.cli.show.evaluation import show_learned
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import ReadOptions
-    from dcnr.huggingface.sources import is_published
+    from dcnr.client.wiring import check_reading
+    from dcnr.community.people.submissions import DATASET
+    from dcnr.compute.formats.sources import is_published
     from dcnr.model.node_type import PRECISIONS
-    from dcnr.people.submissions import DATASET
-    from dcnr.planning.remarks import idle_remark, left_out_remark, links_remark, mixed_remark
-    from dcnr.roles.client import check_reading
-    from dcnr.session.record import check_name
+    from dcnr.protocol.session.record import check_name
 
     steps, precision = options["steps"], options["precision"]
     for option, value in {"--mode": mode, "--exact": options["exact"], "--replicas": replicas}.items():

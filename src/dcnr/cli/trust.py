@@ -20,13 +20,13 @@ from dcnr.cli.identity import open_identity, own_key
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import EXIT_FAILURE, agrees, duration, moment, print_json, print_table, say, warn
+from dcnr.community.trust.expiry import VALID_DAYS
 from dcnr.errors import CorruptObject, DCNRError, ProtocolError, Refused, UnknownName, UsageError
-from dcnr.trust.expiry import VALID_DAYS
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
+    from dcnr.community.trust.evidence import VerifiedEvidence
     from dcnr.protocol.messages import CertificateInfo, NodeInfo
-    from dcnr.trust.evidence import VerifiedEvidence
 
 app = typer.Typer(help="Certify trusted PNodes, and check evidence of wrong results.", no_args_is_help=True)
 
@@ -48,8 +48,8 @@ class Operator:
     """The user in the role of a community's operator, who signs certificates. Raises :class:`Refused` if the charter does not name them."""
 
     def __init__(self, net: Client) -> None:
-        from dcnr.system.charter_files import read_draft
-        from dcnr.trust.operators import check_operator
+        from dcnr.community.trust.operators import check_operator
+        from dcnr.runtime.home.charter_files import read_draft
 
         charters = read_draft(net.charters()).charters
         self._net = net
@@ -60,8 +60,8 @@ class Operator:
 
     def certify(self, subject: str, days: float) -> int:
         """Certifies a PNode or an invite for ``days``, or revokes the certificate with 0. Returns the Unix time at which it expires."""
-        from dcnr.membership.identity import sign
-        from dcnr.trust.operators import CERTIFICATE, OperatorCertificate
+        from dcnr.community.membership.identity import sign
+        from dcnr.community.trust.operators import CERTIFICATE, OperatorCertificate
 
         known = self._net.certificates()
         own = (one.serial for one in known.certificates if (one.operator, one.subject) == (self.key, subject))
@@ -139,7 +139,7 @@ def revoke(subject: SubjectArgument, network: NetworkOption = None) -> None:
 @app.command("list")
 def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List the operators' certificates and when they expire."""
-    from dcnr.membership.names import names_by_id
+    from dcnr.community.membership.names import names_by_id
 
     with open_client(network) as net:
         known, names = net.certificates(), names_by_id(net.nodes())
@@ -180,7 +180,7 @@ def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
 def find_subject(text: str, nodes: Sequence[NodeInfo]) -> str:
     """Resolves a PNode's name or id prefix to its id, or accepts the full id of a PNode or invite. Raises
     :class:`UnknownName`."""
-    from dcnr.membership.identity import is_peer_id
+    from dcnr.community.membership.identity import is_peer_id
     from dcnr.orchestrator.community.admissions import is_invite_id
 
     text = pnode_argument.named_id(text, nodes)
@@ -265,8 +265,8 @@ def check(
     The exit code is 0 if the result is proven to be wrong. For exported credit, all signatures are checked and the credit is recomputed.
     """
     from dcnr.cli.show.credit import read_export
-    from dcnr.verification.evidence import WRONG, judge
-    from dcnr.verification.evidence_file import open_evidence
+    from dcnr.cli.verification.evidence import WRONG, judge
+    from dcnr.cli.verification.evidence_file import open_evidence
 
     with tempfile.TemporaryDirectory(prefix="dcnr-evidence-", ignore_cleanup_errors=True) as folder:
         path = Path(evidence)
@@ -315,7 +315,7 @@ def _check_credit(exported: Any, *, json: bool) -> None:
 
 
 def _facts(opened: VerifiedEvidence) -> dict[str, Any]:
-    from dcnr.trust.responses import WrongResponse
+    from dcnr.community.trust.responses import WrongResponse
 
     evidence = opened.evidence
     subject: dict[str, Any]
@@ -328,8 +328,8 @@ def _facts(opened: VerifiedEvidence) -> dict[str, Any]:
 
 
 def _result_lines(opened: VerifiedEvidence, result: dict[str, Any]) -> list[str]:
-    from dcnr.trust.evidence import Evidence
-    from dcnr.trust.responses import WrongResponse
+    from dcnr.community.trust.evidence import Evidence
+    from dcnr.community.trust.responses import WrongResponse
 
     evidence = opened.evidence
     if isinstance(evidence, WrongResponse):

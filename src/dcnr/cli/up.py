@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.platform import files, processes
+from dcnr.base.platform.durable import sync_folder
 from dcnr.cli.connection import every_network, up_note
 from dcnr.cli.domain import (
     AcceptTermsOption,
@@ -36,15 +38,13 @@ from dcnr.cli.service.down import detach_network
 from dcnr.cli.show.output import say, warn
 from dcnr.cli.show.standbys import advise_founder
 from dcnr.errors import AddressInUse, Unavailable, UsageError
-from dcnr.platform import files, processes
-from dcnr.platform.durable import sync_folder
-from dcnr.roles.https.domain import domain_of
-from dcnr.roles.state import state_folder
-from dcnr.system.addresses import PORT_MOST, parse_hosts, parse_listen, parse_ports
-from dcnr.system.ports import is_free
+from dcnr.gateway.https.domain import domain_of
+from dcnr.runtime.home.addresses import PORT_MOST, parse_hosts, parse_listen, parse_ports
+from dcnr.runtime.home.ports import is_free
+from dcnr.runtime.process.state import state_folder
 
 if TYPE_CHECKING:
-    from dcnr.runtime.supervisor import Child
+    from dcnr.runtime.local.supervisor import Child
 
 WATCH_S = 0.2
 """How often `dcnr up` checks whether a process has ended. A check takes microseconds, and a restart waits for it."""
@@ -159,12 +159,12 @@ def up(
     **flags: Any,
 ) -> None:
     """Run an orchestrator and PNodes on this machine until Ctrl-C. Processes that die are restarted; unfinished sessions continue."""
-    from dcnr.membership.names import check_machine_name
-    from dcnr.roles.child import end_with_parent
-    from dcnr.roles.gpu import check_serving_device
-    from dcnr.roles.process import supervised
-    from dcnr.runtime.restarting import Restarter
-    from dcnr.runtime.supervisor import LOOPBACK, LocalNetwork
+    from dcnr.community.membership.names import check_machine_name
+    from dcnr.pnode.process.gpu import check_serving_device
+    from dcnr.runtime.local.restarting import Restarter
+    from dcnr.runtime.local.supervisor import LOOPBACK, LocalNetwork
+    from dcnr.runtime.process.child import end_with_parent
+    from dcnr.runtime.process.lifecycle import supervised
 
     # The children must not outlive this process when it gets SIGTERM either.
     processes.on_stop(_end, interrupt=False)
@@ -272,7 +272,7 @@ def up(
 
 
 def _report_start(child: Child) -> None:
-    from dcnr.roles.gpu import GpuReport
+    from dcnr.pnode.process.gpu import GpuReport
 
     # On standard error, so that the first line of the output is the network's address.
     if child.ready:

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.platform.shell import quote
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_fields, print_json, say, warn
 from dcnr.cli.show.progress import progress_bar
+from dcnr.community.people.votes import QUOTA
 from dcnr.errors import Refused
-from dcnr.people.votes import QUOTA
-from dcnr.platform.shell import quote
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
@@ -106,7 +106,7 @@ def open_after_training(net: Client, run: Run, follow: Callable[[], bool], netwo
     left. ``follow`` shows the session, and returns False if the user has detached."""
     from dcnr.cli.show.evaluation import compare_with_current, free_release_name
     from dcnr.model.graph import json_bytes
-    from dcnr.session.record import Record
+    from dcnr.protocol.session.record import Record
 
     info, session, where = run.info(), run.id[:12], f" --network {quote(network)}" if network else ""
     recipe = json_bytes(Record.from_bytes(info.record).recipe.to_json()).decode()

@@ -5,14 +5,14 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterable
 
-from dcnr.installation import FLOAT_TRAINING, torch_missing
+from dcnr.base.installation import FLOAT_TRAINING, torch_missing
+from dcnr.base.platform.machine_name import alias
 from dcnr.model.int8_base import why_no_int8_base
 from dcnr.model.lora import FLOAT32, INT8, LoRA
 from dcnr.model.network import Network
-from dcnr.platform.machine_name import alias
+from dcnr.model.recipe.recipe import LORA_INT8, MIXED, PORTABLE, Recipe
 from dcnr.protocol.messages import NodeInfo
-from dcnr.session.light_pnodes import is_light
-from dcnr.training.recipe import LORA_INT8, MIXED, PORTABLE, Recipe
+from dcnr.protocol.session.light_pnodes import is_light
 
 
 def check_own_pnodes(nodes: Iterable[NodeInfo]) -> None:

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Mappi
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, Self
 
+from dcnr.base.platform.loop_thread import LoopThread
 from dcnr.client.connect import AsyncClient
 from dcnr.client.losses import Losses
 from dcnr.client.ports import Toolkit
@@ -18,9 +19,8 @@ from dcnr.client.run import AsyncRun
 from dcnr.client.weights import AsyncWeights
 from dcnr.ids import SessionId, VNodeId
 from dcnr.model.graph import Definition
-from dcnr.platform.loop_thread import LoopThread
 from dcnr.protocol.messages import RowsRef
-from dcnr.session.events import SessionEvent
+from dcnr.protocol.session.events import SessionEvent
 
 if TYPE_CHECKING:
     from dcnr.client.weights import Array

@@ -7,9 +7,9 @@ from contextlib import aclosing
 from functools import partial
 
 from dcnr.client.requests import Requests
-from dcnr.inference.detokenizer import decoded
-from dcnr.training.chat import Example, counts, preview
-from dcnr.training.dataset import Manifest, shard_key
+from dcnr.compute.inference.detokenizer import decoded
+from dcnr.model.recipe.chat import Example, counts, preview
+from dcnr.model.recipe.dataset import Manifest, shard_key
 
 
 async def examples_in(

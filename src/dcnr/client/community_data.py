@@ -15,18 +15,18 @@ from dcnr.client.fitting import is_files
 from dcnr.client.people import PeopleRequests
 from dcnr.client.ports import ChatSplits, Progress, Toolkit
 from dcnr.client.train_options import TrainOptions
+from dcnr.community.people.examples import RatedExample, held_out
+from dcnr.community.people.submissions import DATASET
 from dcnr.documents.content.excerpts import GAP
 from dcnr.errors import DCNRError, InvalidData, UnknownName
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import max_context
 from dcnr.model.positions import declared_length
-from dcnr.people.examples import RatedExample, held_out
-from dcnr.people.submissions import DATASET
+from dcnr.model.recipe.chat import default_held_out
+from dcnr.model.recipe.dataset import tokenizer_key
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.protocol import messages as m
-from dcnr.session.numbering import Learned
-from dcnr.training.chat import default_held_out
-from dcnr.training.dataset import tokenizer_key
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.numbering import Learned
 
 _LEARNING_RATE_MOST = 5e-4
 """Chosen with ``dcnr bench learning --split tune``, where higher rates gave more wrong answers and 3e-4 too little of the style. The evidence

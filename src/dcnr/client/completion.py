@@ -7,14 +7,14 @@ from dataclasses import dataclass, field, replace
 
 from dcnr.client.rejections import Rejection
 from dcnr.client.replicas import reads
-from dcnr.completions.outputs import TokenChunk
-from dcnr.completions.request import CompletionParams
+from dcnr.compute.completions.outputs import TokenChunk
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.compute.inference.validation import only_scores
 from dcnr.errors import DCNRError
 from dcnr.ids import PeerId
-from dcnr.inference.validation import only_scores
-from dcnr.inference_types import LENGTH, STOP
+from dcnr.model.requests import LENGTH, STOP
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import FINGERPRINT_DIGITS
+from dcnr.protocol.messages.inference import FINGERPRINT_DIGITS
 
 KEEPALIVE = TokenChunk(fingerprint="")
 

@@ -9,6 +9,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dcnr.base.installation import has_torch
+from dcnr.base.keywords import method_of
 from dcnr.client import community_data, numbering
 from dcnr.client.chat_examples import examples_in
 from dcnr.client.evaluation.results import EvalOptions, EvalResult
@@ -20,11 +22,13 @@ from dcnr.client.run import AsyncRun
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import InvalidData, InvalidNetwork, NoCapacity, UnknownName, UsageError
 from dcnr.ids import DatasetId, NetworkId
-from dcnr.installation import has_torch
-from dcnr.keywords import method_of
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.model.lora import check_base, check_continued, implied_lora
+from dcnr.model.recipe.chat import Example
+from dcnr.model.recipe.columns import Choice, Wanted
+from dcnr.model.recipe.dataset import Manifest
+from dcnr.model.recipe.recipe import DELAY_FROM_SCRATCH, Recipe
 from dcnr.model.rewrite import rewritten
 from dcnr.model.tensor_types import check_frozen
 from dcnr.protocol.messages import (
@@ -35,13 +39,9 @@ from dcnr.protocol.messages import (
     NetworkCreated,
     SessionCreated,
 )
+from dcnr.protocol.session.checkpoint import checkpoint_named
+from dcnr.protocol.session.record import check_name
 from dcnr.reason_codes import code_of
-from dcnr.session.checkpoint import checkpoint_named
-from dcnr.session.record import check_name
-from dcnr.training.chat import Example
-from dcnr.training.columns import Choice, Wanted
-from dcnr.training.dataset import Manifest
-from dcnr.training.recipe import DELAY_FROM_SCRATCH, Recipe
 
 if TYPE_CHECKING:
     from dcnr.client.forward import Outputs

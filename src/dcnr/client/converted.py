@@ -12,8 +12,8 @@ import numpy as np
 from dcnr.client.ports import DataCalls, Progress
 from dcnr.errors import NotFound
 from dcnr.ids import DatasetId, Sha256
-from dcnr.training.conversion import exactly
-from dcnr.training.dataset import Column, Manifest, Shard, Split, kept_name, shard_key
+from dcnr.model.recipe.conversion import exactly
+from dcnr.model.recipe.dataset import Column, Manifest, Shard, Split, kept_name, shard_key
 
 
 def planned(manifest: Manifest, needed: Mapping[str, Column], name: str) -> Manifest:

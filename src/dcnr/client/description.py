@@ -8,9 +8,9 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 
 from dcnr.client.validation import evaluated_rows, scores
-from dcnr.session import events as e
-from dcnr.session.notices import NOTICES, Level
-from dcnr.trust.verdict import FAILED
+from dcnr.community.trust.verdict import FAILED
+from dcnr.protocol.session import events as e
+from dcnr.protocol.session.notices import NOTICES, Level
 
 FIRST_PHASE, LAST_PHASE = "detected", "regained"
 """Names of the first and last phase of a session's recovery from a lost PNode, as ``RecoveryPhase`` events give them."""

@@ -12,11 +12,11 @@ from typing import Any
 
 from dcnr.client.ports import Progress
 from dcnr.client.releases import ReleaseRequests
+from dcnr.community.people.examples import RatedExample
 from dcnr.documents import calls as document_calls
 from dcnr.documents.content.passages import DocumentText, Passage, check_size
 from dcnr.documents.encoder_pieces import hashes_in, manifest_of, pieces_of
 from dcnr.ids import sha256_of
-from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
 
 logger = logging.getLogger(__name__)

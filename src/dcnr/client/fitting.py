@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from dcnr.base.platform.background import in_background
 from dcnr.client import chat_examples, numbering
 from dcnr.client.ports import REMARKS, DataCalls, DataSource, Prepared, Progress, ReadOptions, Toolkit
 from dcnr.client.requests import Requests
@@ -21,13 +22,12 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.node_type import integer
 from dcnr.model.positions import declared_length
-from dcnr.platform.background import in_background
-from dcnr.session.numbering import Learned
-from dcnr.training.columns import Choice, applied, made_of_several
-from dcnr.training.dataset import Column, Manifest, listed
-from dcnr.training.defaults import DataSize
-from dcnr.training.fit import columns_for, context_of, conversions, fitted
-from dcnr.training.recipe import Recipe
+from dcnr.model.recipe.columns import Choice, applied, made_of_several
+from dcnr.model.recipe.dataset import Column, Manifest, listed
+from dcnr.model.recipe.defaults import DataSize
+from dcnr.model.recipe.fit import columns_for, context_of, conversions, fitted
+from dcnr.model.recipe.recipe import Recipe
+from dcnr.protocol.session.numbering import Learned
 
 logger = logging.getLogger(__name__)
 

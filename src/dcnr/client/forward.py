@@ -9,18 +9,18 @@ from typing import Any
 
 import numpy as np
 
-from dcnr.arrays import as_array
+from dcnr.base.arrays import as_array
+from dcnr.base.limits import Limits
+from dcnr.base.name_lists import nearest
 from dcnr.client.requests import Requests
-from dcnr.config import Limits
 from dcnr.errors import InvalidData, InvalidNetwork, NoCapacity, ProtocolError, UsageError
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, InputSpec
 from dcnr.model.node_type import DTYPE_BYTES, TensorSpec
-from dcnr.name_lists import nearest
+from dcnr.model.recipe.columns import converts
+from dcnr.model.recipe.conversion import ROUNDING_REMEDY, exactly, standard
+from dcnr.model.recipe.dataset import Column
 from dcnr.protocol.messages import Forward, Forwarded, InlineTensor
-from dcnr.training.columns import converts
-from dcnr.training.conversion import ROUNDING_REMEDY, exactly, standard
-from dcnr.training.dataset import Column
 
 Array = np.ndarray[Any, Any]
 
@@ -64,7 +64,7 @@ def needed(definition: Definition) -> dict[str, InputSpec]:
 
 def check(definition: Definition, given: Mapping[str, Any], limits: Limits) -> ForwardInputs:
     """Check ``given`` (input name to array [rows, ...]) against a model. A sequence may be shorter than declared, and rows get the
-    shape of the input where :func:`~dcnr.training.columns.converts` allows that, as in training.
+    shape of the input where :func:`~dcnr.model.recipe.columns.converts` allows that, as in training.
 
     Raises :class:`UsageError` for a model without outputs, and :class:`InvalidData` with every problem.
     """

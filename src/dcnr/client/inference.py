@@ -12,15 +12,15 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Self
 
+from dcnr.base.privacy import Audience, audience_named
 from dcnr.client.completion import Completion
 from dcnr.client.failover_queue import FailoverQueue
 from dcnr.client.replica_choice import ReplicaChooser
 from dcnr.client.replica_streams import ReplicaStreams
 from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
-from dcnr.completions.outputs import TokenChunk
-from dcnr.completions.request import CompletionParams
+from dcnr.compute.completions.outputs import TokenChunk
+from dcnr.compute.completions.request import CompletionParams
 from dcnr.errors import NotInThisVersion, Refused
-from dcnr.privacy import Audience, audience_named
 from dcnr.protocol import messages as m
 
 
@@ -123,7 +123,7 @@ class Answers:
         patient: bool = False,
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion of up to ``max_tokens`` tokens, as :meth:`generate` does. The arguments are the fields of
-        :class:`~dcnr.completions.request.CompletionParams`, but ``stop`` is its ``stop_tokens``, and ``validate`` its ``exact``."""
+        :class:`~dcnr.compute.completions.request.CompletionParams`, but ``stop`` is its ``stop_tokens``, and ``validate`` its ``exact``."""
         await self.model()  # The orchestrator tells whose machine this is.
         params = CompletionParams(
             prompt=tuple(prompt),

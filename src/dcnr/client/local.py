@@ -6,10 +6,10 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from dcnr.base.platform.progress_bar import Update, progress_bar
 from dcnr.client.blocking import Client
 from dcnr.client.ports import Toolkit
-from dcnr.platform.progress_bar import Update, progress_bar
-from dcnr.runtime.supervisor import Child, LocalNetwork
+from dcnr.runtime.local.supervisor import Child, LocalNetwork
 
 
 class LocalClient:

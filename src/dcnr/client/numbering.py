@@ -10,11 +10,11 @@ from dcnr.errors import CorruptObject, NotFound, UnknownName
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.positions import declared_length, positions
-from dcnr.session.numbering import Learned, check_numbers, check_template
-from dcnr.session.record import Record
-from dcnr.training.columns import Choice, Wanted
-from dcnr.training.dataset import Manifest, tokenizer_key
-from dcnr.training.fit import sized
+from dcnr.model.recipe.columns import Choice, Wanted
+from dcnr.model.recipe.dataset import Manifest, tokenizer_key
+from dcnr.model.recipe.fit import sized
+from dcnr.protocol.session.numbering import Learned, check_numbers, check_template
+from dcnr.protocol.session.record import Record
 
 
 async def learned(client: Requests, name: str) -> Learned:

@@ -8,8 +8,8 @@ import logging
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, nullcontext
 
+from dcnr.base.limits import Limits
 from dcnr.client.ports import Calls, DataCalls, Toolkit
-from dcnr.config import Limits
 from dcnr.errors import DCNRError, NotOwner, ProtocolError, Unreachable
 from dcnr.protocol.messages import GetStatus, Message, Refusal, SessionInfo, SessionList, SessionQuery, Status
 from dcnr.reason_codes import make_error

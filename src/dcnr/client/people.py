@@ -11,16 +11,16 @@ from typing import Any
 
 from dcnr.client.documents import DocumentRequests
 from dcnr.client.ports import Progress
+from dcnr.community.membership.invite import SECRET_CHARACTERS
+from dcnr.community.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
+from dcnr.community.people.erasure import Plan
+from dcnr.community.people.joining import DAY_S, DAYS, SECRET_BYTES, USES
+from dcnr.community.people.votes import QUOTA
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Refused, UnknownName, UsageError
 from dcnr.ids import PeerId
-from dcnr.membership.invite import SECRET_CHARACTERS
-from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
-from dcnr.people.erasure import Plan
-from dcnr.people.joining import DAY_S, DAYS, SECRET_BYTES, USES
-from dcnr.people.votes import QUOTA
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import checkpoint_named
-from dcnr.session.release import CURRENT, check_release_name
+from dcnr.protocol.session.checkpoint import checkpoint_named
+from dcnr.protocol.session.release import CURRENT, check_release_name
 
 _OWNERS_PATIENCE_S = 3.0
 """Time for which a list of PNodes waits for the names of their owners, which a standby does not tell."""

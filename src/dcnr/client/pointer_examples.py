@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from itertools import chain, islice
 
+from dcnr.community.people.examples import NONE_EVERY, Message, RatedExample
 from dcnr.documents.content.excerpts import Excerpt
 from dcnr.documents.content.passages import Passage
 from dcnr.documents.content.quotes import CANDIDATES, quotes_of
@@ -14,8 +15,7 @@ from dcnr.documents.grounding.intent import Intent, intent_of
 from dcnr.documents.grounding.own_words import is_unsure, own_words
 from dcnr.documents.grounding.pointer_prompt import pointer_messages, pointer_reply
 from dcnr.documents.language.sentences import sentences
-from dcnr.people.examples import NONE_EVERY, Message, RatedExample
-from dcnr.training.chat import SETTING_DATE
+from dcnr.model.recipe.chat import SETTING_DATE
 
 _Quotes = dict[Excerpt, Evidence]
 

@@ -1,6 +1,6 @@
 """The interfaces through which the client library does I/O: connections, data files, tokenizers and model files.
 
-:mod:`dcnr.roles.client` passes the real implementations, and tests pass fakes.
+:mod:`dcnr.client.wiring` passes the real implementations, and tests pass fakes.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
 
+from dcnr.base.platform.durable import Content
+from dcnr.community.trust.signatures import Verify
+from dcnr.compute.inference.detokenizer import Tokenizer as Tokenizer
 from dcnr.ids import VNodeId
-from dcnr.inference.detokenizer import Tokenizer as Tokenizer
 from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
-from dcnr.platform.durable import Content
+from dcnr.model.recipe.columns import Wanted
+from dcnr.model.recipe.dataset import Column
 from dcnr.protocol.messages import Answered, Ask, Message, RowsRef
-from dcnr.session.release import Release
-from dcnr.training.columns import Wanted
-from dcnr.training.dataset import Column
-from dcnr.trust.signatures import Verify
+from dcnr.protocol.session.release import Release
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -212,7 +212,7 @@ class Pretrained(Protocol):
 
     @property
     def origin(self) -> Mapping[str, str | int]:
-        """Provenance of the weights, as in :attr:`dcnr.session.release.Release.origin`."""
+        """Provenance of the weights, as in :attr:`dcnr.protocol.session.release.Release.origin`."""
         ...
 
     @property

@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 
-from dcnr.client.description import EventFormatter, Meter
-from dcnr.platform.progress_bar import (
+from dcnr.base.platform.progress_bar import (
     progress_bar,
 )
-from dcnr.session.events import SessionEvent, StepDone
+from dcnr.client.description import EventFormatter, Meter
+from dcnr.protocol.session.events import SessionEvent, StepDone
 
 
 @contextmanager

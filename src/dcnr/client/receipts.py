@@ -7,12 +7,12 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from dcnr.client.replicas import InferenceRequests, ReplicaTracker
+from dcnr.community.trust.responses import ResponseReceipt, streamed_receipt
+from dcnr.community.trust.signatures import Verify
 from dcnr.errors import DCNRError, ProtocolError, Unavailable
-from dcnr.inference_types import LENGTH, STOP
+from dcnr.model.requests import LENGTH, STOP
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import PENDING, UNCHECKED
-from dcnr.trust.responses import ResponseReceipt, streamed_receipt
-from dcnr.trust.signatures import Verify
+from dcnr.protocol.messages.inference import PENDING, UNCHECKED
 
 
 @dataclass(slots=True)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from typing import NamedTuple
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.compute.inference.validation import check
 from dcnr.errors import DCNRError, NoCapacity, ProtocolError, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId
-from dcnr.inference.validation import check
 from dcnr.model.graph import Definition
 from dcnr.protocol import messages as m
-from dcnr.session.release import tokenizer_of
+from dcnr.protocol.session.release import tokenizer_of
 
 _PRETEXTS_MOST = 3
 """Number of valid requests in a row that a replica rejects before the orchestrator is asked for another one."""

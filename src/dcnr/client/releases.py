@@ -11,23 +11,25 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from dcnr.base.platform.durable import Content
 from dcnr.client.ports import LazyWeights, Pretrained, PretrainedAdapter, Progress
 from dcnr.client.requests import Requests, info_of
 from dcnr.client.run import AsyncRun
 from dcnr.client.weights import AsyncWeights
+from dcnr.community.people.provenance import describe_unchecked
 from dcnr.errors import NotFound, ProtocolError, Refused, UnknownName, UsageError
 from dcnr.ids import Sha256, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
+from dcnr.model.recipe.dataset import Manifest, TokenizerRef, tokenizer_key
+from dcnr.model.recipe.release_metadata import BASE_ID, TOKENIZER_CONFIG
 from dcnr.model.rewrite import TRAINING, rewritten
-from dcnr.people.provenance import describe_unchecked
-from dcnr.platform.durable import Content
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import checkpoint_named
-from dcnr.session.log import definition_key
-from dcnr.session.record import Record
-from dcnr.session.release import (
+from dcnr.protocol.session.checkpoint import checkpoint_named
+from dcnr.protocol.session.log import definition_key
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import (
     CURRENT,
     Release,
     ReleaseInfo,
@@ -36,8 +38,6 @@ from dcnr.session.release import (
     trained_origin,
     weights_key,
 )
-from dcnr.training.dataset import Manifest, TokenizerRef, tokenizer_key
-from dcnr.training.release_metadata import BASE_ID, TOKENIZER_CONFIG
 
 
 def _sha256(data: Content, chunk_bytes: int) -> Sha256:

@@ -6,14 +6,14 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from dcnr.base.limits import Limits
 from dcnr.client.completion import Completion
 from dcnr.client.replicas import ReplicaTracker
 from dcnr.client.routing import Router, identity
-from dcnr.config import Limits
+from dcnr.compute.inference.validation import too_long
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Unavailable, Unreachable
 from dcnr.ids import PeerId
-from dcnr.inference.validation import too_long
-from dcnr.inference_types import CONSTRAINTS
+from dcnr.model.requests import CONSTRAINTS
 from dcnr.protocol import messages as m
 
 _LONG_TOKENS = 512

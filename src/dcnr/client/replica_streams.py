@@ -15,11 +15,11 @@ from dcnr.client.rejections import Pretexts, Rejection
 from dcnr.client.replica_choice import ReplicaChooser
 from dcnr.client.replicas import InferenceRequests, ReplicaTracker
 from dcnr.client.routing import identity
-from dcnr.completions.outputs import DECODING, TokenChunk
+from dcnr.compute.completions.outputs import DECODING, TokenChunk
 from dcnr.errors import DCNRError, ProtocolError, Refused, Unavailable, Unreachable
-from dcnr.inference_types import LENGTH
+from dcnr.model.requests import LENGTH
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import CHECKED, UNCHECKED, WRONG
+from dcnr.protocol.messages.inference import CHECKED, UNCHECKED, WRONG
 
 logger = logging.getLogger(__name__)
 

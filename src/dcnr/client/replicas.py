@@ -9,8 +9,9 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import Protocol
 
+from dcnr.base.limits import Limits
 from dcnr.client.ports import DataCalls
-from dcnr.config import Limits
+from dcnr.community.trust.readers import Audience, Privacy, Reader, may_read
 from dcnr.errors import DCNRError, InvalidNetwork, Unavailable
 from dcnr.ids import NetworkId, PeerId
 from dcnr.model.analysis import analyse
@@ -20,9 +21,8 @@ from dcnr.model.kv_cache_support import precision_for, why_no_kv_cache
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.protocol import messages as m
+from dcnr.protocol.session.release import Release
 from dcnr.reason_codes import code_of
-from dcnr.session.release import Release
-from dcnr.trust.readers import Audience, Privacy, Reader, may_read
 
 _REJECTED_S = 600.0
 """Time for which a client excludes a replica after a wrong signature. It ends, because a broken call to the orchestrator can look alike."""

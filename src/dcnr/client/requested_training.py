@@ -5,8 +5,8 @@ from __future__ import annotations
 from dcnr.client.community_data import APPROVED_EXAMPLES
 from dcnr.client.connect import AsyncClient
 from dcnr.model.lora import LoRA
+from dcnr.model.recipe.hyperparameters import FAST, HOME
 from dcnr.protocol import messages as m
-from dcnr.training.hyperparameters import FAST, HOME
 
 
 async def advance(client: AsyncClient) -> None:

@@ -12,28 +12,28 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import IO, Any, Self
 
+from dcnr.base.limits import LIMITS, Limits
+from dcnr.base.privacy import Audience
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.orchestrators import OrchestratorPool
 from dcnr.client.ports import DataCalls, Tokenizer, Toolkit
-from dcnr.config import LIMITS, Limits
+from dcnr.community.membership.invite import Invite
+from dcnr.community.trust.evidence import exhibit_key, file_head, open_sealed, to_file
+from dcnr.community.trust.ledger import check_command
+from dcnr.compute.inference.detokenizer import Detokenizer, begins_text
+from dcnr.compute.inference.sampling_defaults import own_sampling
+from dcnr.compute.inference.special_tokens import end_tokens
+from dcnr.compute.inference.validation import fitting_tokens
 from dcnr.errors import DCNRError, InvalidData, NotFound, Refused, UnknownName, UsageError
 from dcnr.ids import DatasetId, NetworkId, PeerId, SessionId, Sha256
-from dcnr.inference.detokenizer import Detokenizer, begins_text
-from dcnr.inference.sampling_defaults import own_sampling
-from dcnr.inference.special_tokens import end_tokens
-from dcnr.inference.validation import fitting_tokens
-from dcnr.membership.invite import Invite
 from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.model.positions import declared_length
-from dcnr.privacy import Audience
+from dcnr.model.recipe.dataset import tokenizer_key
+from dcnr.model.recipe.recipe import check_sampling_seed
 from dcnr.protocol import messages as m
-from dcnr.protocol.base import Signed
-from dcnr.session.record import Record, ambiguous
-from dcnr.session.release import FORMAT, Release, ReleaseInfo, release_in, weights_key
-from dcnr.training.dataset import tokenizer_key
-from dcnr.training.recipe import check_sampling_seed
-from dcnr.trust.evidence import exhibit_key, file_head, open_sealed, to_file
-from dcnr.trust.ledger import check_command
+from dcnr.protocol.messages.base import Signed
+from dcnr.protocol.session.record import Record, ambiguous
+from dcnr.protocol.session.release import FORMAT, Release, ReleaseInfo, release_in, weights_key
 
 ENDED_STATES = frozenset({"finished", "failed", "stopped", "suspended"})
 PREFIX_LEAST = 4
@@ -134,7 +134,7 @@ class Requests:
         return await self.expect(m.ListCredit(entries=entries), m.CreditList)
 
     async def charters(self) -> tuple[bytes, ...]:
-        """All charters of the community as they were signed, the first one first (:mod:`dcnr.trust.charter`)."""
+        """All charters of the community as they were signed, the first one first (:mod:`dcnr.community.trust.charter`)."""
         return (await self.expect(m.Introduce(), m.Introduced)).charters
 
     async def publish_charter(self, charters: Sequence[bytes]) -> int:
@@ -142,7 +142,7 @@ class Requests:
         return (await self.expect(m.PublishCharter(charters=tuple(charters)), m.CharterPublished)).version
 
     async def certify(self, certificate: Signed) -> None:
-        """Let the community trust PNodes, or revoke that: an operator's signed :class:`~dcnr.trust.operators.OperatorCertificate`."""
+        """Let the community trust PNodes, or revoke that: an operator's signed :class:`~dcnr.community.trust.operators.OperatorCertificate`."""
         await self.expect(m.Certify(certificate=certificate), m.Certified)
 
     async def certificates(self) -> m.CertificateList:
@@ -287,7 +287,7 @@ class Requests:
 
     async def write_evidence(self, name: str, file: IO[bytes]) -> None:
         """Writes :meth:`evidence` to a binary ``file``, with one of its objects in memory at a time."""
-        from dcnr.runtime.keys import verify
+        from dcnr.runtime.driver.keys import verify
 
         sealed = await self._sealed_evidence(name)
         opened = open_sealed(sealed, verify)

@@ -7,10 +7,10 @@ from bisect import bisect_left
 from collections import defaultdict
 from dataclasses import dataclass
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import UNTRUSTED_SPLIT_GAIN
+from dcnr.protocol.messages.inference import UNTRUSTED_SPLIT_GAIN
 
 _TYPICAL_TOKENS = 100
 """Assumed length of a completion whose ``max_tokens`` is larger."""

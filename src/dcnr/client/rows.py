@@ -6,16 +6,16 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from dcnr.base.name_lists import nearest
 from dcnr.client.forward import needed
 from dcnr.client.numbering import learned
 from dcnr.client.ports import Toolkit
 from dcnr.client.requests import Requests
 from dcnr.errors import InvalidData, UsageError
 from dcnr.model.graph import Definition
-from dcnr.name_lists import nearest
-from dcnr.session.numbering import Learned
-from dcnr.training.columns import AvailableColumns, Wanted, applied, missing
-from dcnr.training.dataset import Column, listed
+from dcnr.model.recipe.columns import AvailableColumns, Wanted, applied, missing
+from dcnr.model.recipe.dataset import Column, listed
+from dcnr.protocol.session.numbering import Learned
 
 
 async def served(client: Requests, target: str) -> Learned | None:

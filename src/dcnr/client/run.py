@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from math import inf
 from typing import Any
 
+from dcnr.base.installation import require_torch
 from dcnr.client.description import describe
 from dcnr.client.losses import Losses
 from dcnr.client.progress import session_bar
@@ -16,17 +17,16 @@ from dcnr.client.validation import Validation
 from dcnr.client.weights import AsyncWeights
 from dcnr.errors import NotFound, ProtocolError, Refused, SessionFailed, Unavailable, UnknownName, UsageError
 from dcnr.ids import SessionId, Sha256, VNodeId
-from dcnr.installation import require_torch
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.metrics import is_entropy, perplexity
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import SessionFiles
-from dcnr.session import events as e
-from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.events import SessionEvent
-from dcnr.session.log import manifest_key, object_key
-from dcnr.session.record import Record
+from dcnr.protocol.session import events as e
+from dcnr.protocol.session.checkpoint import CheckpointManifest
+from dcnr.protocol.session.events import SessionEvent
+from dcnr.protocol.session.log import manifest_key, object_key
+from dcnr.protocol.session.record import Record
 
 
 class AsyncRun:

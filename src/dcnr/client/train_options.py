@@ -8,14 +8,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from dcnr.training.hyperparameters import (
+from dcnr.model.recipe.hyperparameters import (
     Hyperparameters,
 )
-from dcnr.training.options import DATA, MODEL, option, options_of
+from dcnr.model.recipe.options import DATA, MODEL, option, options_of
 
 if TYPE_CHECKING:
     from dcnr.client.ports import DataSource, Model, Progress
-    from dcnr.training.columns import Wanted
+    from dcnr.model.recipe.columns import Wanted
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.ids import SessionId
-from dcnr.session.events import Evaluated
+from dcnr.protocol.session.events import Evaluated
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

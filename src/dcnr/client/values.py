@@ -8,9 +8,9 @@ from dcnr.errors import InvalidData
 from dcnr.model.graph import Definition
 from dcnr.model.metrics import classes
 from dcnr.model.network import Network
+from dcnr.model.recipe.columns import Pairs, applied
+from dcnr.model.recipe.dataset import Manifest, shard_key
 from dcnr.model.types import CATALOGUE
-from dcnr.training.columns import Pairs, applied
-from dcnr.training.dataset import Manifest, shard_key
 
 
 def check_values(network: Network, columns: Pairs, manifest: Manifest, objects: Mapping[str, bytes]) -> None:

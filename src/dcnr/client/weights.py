@@ -15,7 +15,7 @@ from dcnr.model.network import Network
 from dcnr.model.rewrite import as_nodes, rewritten
 from dcnr.model.state_format import HEADER_BYTES_MOST, weights_only
 from dcnr.model.tensor_types import is_quantized
-from dcnr.session.release import Release
+from dcnr.protocol.session.release import Release
 
 if TYPE_CHECKING:
     import numpy as np
@@ -50,7 +50,7 @@ class AsyncWeights:
     """Defaults for generated text, as in ``generation_config.json``."""
     licence: str = ""
     origin: Mapping[str, str | int] = field(default_factory=dict, repr=False)
-    """Provenance of the weights, as in :attr:`dcnr.session.release.Release.origin`."""
+    """Provenance of the weights, as in :attr:`dcnr.protocol.session.release.Release.origin`."""
     load_provenance: Callable[[], Awaitable[dict[str, Any]]] | None = field(default=None, repr=False)
     base: Release | None = None
     """The release to which the LoRA adapter of these weights applies; ``None`` = they have none."""
@@ -128,7 +128,7 @@ class AsyncWeights:
 
 def _widened(arrays: Mapping[str, Array]) -> dict[str, Array]:
     """Converts the arrays of 16 bits to float32."""
-    from dcnr.arrays import widened
+    from dcnr.base.arrays import widened
 
     return {name: widened(array) if array.itemsize == 2 else array for name, array in arrays.items()}
 
@@ -138,7 +138,7 @@ def _arrays(data: bytes) -> dict[str, Array]:
     # Only here, because every command loads this module, and numpy takes long to load.
     from safetensors import deserialize
 
-    from dcnr.arrays import as_array
+    from dcnr.base.arrays import as_array
 
     # The optimizer's state may be twice as large as the weights, and is not copied.
     begin, first = weights_only(data[:HEADER_BYTES_MOST])

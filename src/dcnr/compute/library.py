@@ -14,9 +14,9 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from dcnr.compute.backend import DTYPES
-from dcnr.compute.fanout import fan_out
-from dcnr.compute.random_tensors import dropout_mask, fixed_pattern
+from dcnr.compute.training.backend import DTYPES
+from dcnr.compute.training.fanout import fan_out
+from dcnr.compute.training.random_tensors import dropout_mask, fixed_pattern
 from dcnr.model.node_type import (
     HEAD_CHUNK,
     LLAMA3_ROTATIONS,

@@ -1,1 +1,6 @@
-"""Tools for developers: the deterministic simulator, benchmarks and fault injection. No other part of the product depends on them."""
+"""Tools for developers. No other part of the product depends on them.
+
+- ``sim``: the deterministic simulator of ``dcnr simulate``.
+- ``bench``: the benchmarks of ``dcnr bench``.
+- ``faults``: ``dcnr demo`` and ``dcnr chaos``, which kill real processes.
+"""

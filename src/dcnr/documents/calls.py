@@ -9,7 +9,7 @@ from typing import Any, Protocol
 from dcnr.protocol import messages as m
 
 READ_DOCUMENTS = 256
-"""Most documents in one :class:`~dcnr.protocol.documents.ReadDocuments`."""
+"""Most documents in one :class:`~dcnr.protocol.messages.documents.ReadDocuments`."""
 
 
 class Calls(Protocol):
@@ -29,7 +29,7 @@ async def list_documents(calls: Calls, revision: str = "") -> m.DocumentList:
 async def list_history(
     ask: Callable[[m.ListHistory], Awaitable[dict[str, Any]]], document: str = ""
 ) -> list[dict[str, Any]]:
-    """Returns the versions of all pages of :class:`~dcnr.protocol.documents.ListHistory`."""
+    """Returns the versions of all pages of :class:`~dcnr.protocol.messages.documents.ListHistory`."""
     page = await ask(m.ListHistory(document=document))
     versions: list[dict[str, Any]] = page["versions"]
     while page.get("more"):

@@ -11,8 +11,8 @@ from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
 from starlette.middleware.errors import ServerErrorMiddleware
 
-from dcnr.completions.sandboxes.grammars import GrammarSandbox
-from dcnr.config import LIMITS, Limits
+from dcnr.base.limits import LIMITS, Limits
+from dcnr.compute.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.errors import DCNRError
 from dcnr.gateway import (
     ballots,
@@ -45,7 +45,7 @@ from dcnr.gateway.personal_models import People
 from dcnr.gateway.ports import NetworkState, TextModels
 from dcnr.gateway.routes import Route
 from dcnr.gateway.static_files import StaticFiles
-from dcnr.session.release import CURRENT
+from dcnr.protocol.session.release import CURRENT
 
 
 def application(

@@ -24,22 +24,29 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import Response
 
-from dcnr.answers.library import Library
-from dcnr.answers.ports import TextModel
-from dcnr.answers.prompts import Conversation, answer_prompts, current_date
-from dcnr.answers.quotes.quote import Quote, quotes_in
-from dcnr.answers.quotes.reply import Reply
-from dcnr.answers.search.index import Source, numbered
-from dcnr.completions.fields import Fields
-from dcnr.completions.messages import read_chat_input
-from dcnr.completions.ports import Prompt
-from dcnr.completions.reasoning import reasoning_after
-from dcnr.completions.request import CompletionParams
-from dcnr.completions.text_stream import TextChunk, interleave
+from dcnr.community.people.directory import OWNER
+from dcnr.community.people.examples import question_sha256, read_excerpts
+from dcnr.community.people.votes import SIDES, TIE
+from dcnr.community.trust.readers import TRUSTED_DATA
+from dcnr.compute.completions.fields import Fields
+from dcnr.compute.completions.messages import read_chat_input
+from dcnr.compute.completions.ports import Prompt
+from dcnr.compute.completions.reasoning import reasoning_after
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.compute.completions.text_stream import TextChunk, interleave
+from dcnr.compute.inference.chat.output import OutputFormat, OutputParser
+from dcnr.compute.inference.detokenizer import Detokenizer
+from dcnr.compute.inference.validation import fitting_tokens
 from dcnr.documents.content.quotation import read_quotation
 from dcnr.documents.grounding.citations import Citer
 from dcnr.documents.language.detection import asked_language
 from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
+from dcnr.gateway.answers.library import Library
+from dcnr.gateway.answers.ports import TextModel
+from dcnr.gateway.answers.prompts import Conversation, answer_prompts, current_date
+from dcnr.gateway.answers.quotes.quote import Quote, quotes_in
+from dcnr.gateway.answers.quotes.reply import Reply
+from dcnr.gateway.answers.search.index import Source, numbered
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import gateway_of
@@ -47,14 +54,7 @@ from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.queue_places import Waiter
 from dcnr.gateway.routes import MEMBERS, Route
 from dcnr.gateway.writing import EventStream, event
-from dcnr.inference.chat.output import OutputFormat, OutputParser
-from dcnr.inference.detokenizer import Detokenizer
-from dcnr.inference.validation import fitting_tokens
-from dcnr.people.directory import OWNER
-from dcnr.people.examples import question_sha256, read_excerpts
-from dcnr.people.votes import SIDES, TIE
 from dcnr.protocol import messages as m
-from dcnr.trust.readers import TRUSTED_DATA
 
 SAMPLING = m.Sampling(temperature=0.7, top_p=0.95)
 """The sampling settings of both answers. With greedy decoding, a voter could get one of them again by asking ``current``."""

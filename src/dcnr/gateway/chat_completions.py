@@ -9,8 +9,9 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import Response
 
-from dcnr.completions.text_stream import TextChunk
-from dcnr.completions.tools import Tool
+from dcnr.compute.completions.text_stream import TextChunk
+from dcnr.compute.completions.tools import Tool
+from dcnr.compute.inference.chat.output import ToolCall
 from dcnr.gateway.annotations import URL_CITATION, url_citations
 from dcnr.gateway.chats import ChatFields
 from dcnr.gateway.generation import gateway_of, read_request
@@ -18,8 +19,7 @@ from dcnr.gateway.responding import respond
 from dcnr.gateway.routes import MODEL_USERS, Route
 from dcnr.gateway.tokenization import logprob_entries
 from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter
-from dcnr.inference.chat.output import ToolCall
-from dcnr.inference_types import STOP
+from dcnr.model.requests import STOP
 
 
 async def _chat(request: Request) -> Response:

@@ -5,18 +5,18 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
-from dcnr.answers.outcome import AnswerType, Outcome
-from dcnr.answers.plan import AnswerRequest
-from dcnr.answers.ports import TextModel
-from dcnr.answers.prompts import ChatPrompt, Conversation, allowed_model, current_date, with_community_setting
-from dcnr.completions.fields import Fields
-from dcnr.completions.messages import ChatInput, read_chat_input
-from dcnr.completions.parameters import read_completions, read_length
-from dcnr.completions.reasoning import reasoning_after
-from dcnr.completions.structured import read_structure
+from dcnr.compute.completions.fields import Fields
+from dcnr.compute.completions.messages import ChatInput, read_chat_input
+from dcnr.compute.completions.parameters import read_completions, read_length
+from dcnr.compute.completions.reasoning import reasoning_after
+from dcnr.compute.completions.structured import read_structure
+from dcnr.compute.inference.sampling_defaults import own_sampling
+from dcnr.gateway.answers.outcome import AnswerType, Outcome
+from dcnr.gateway.answers.plan import AnswerRequest
+from dcnr.gateway.answers.ports import TextModel
+from dcnr.gateway.answers.prompts import ChatPrompt, Conversation, allowed_model, current_date, with_community_setting
 from dcnr.gateway.generation import Gateway, GenerationRequest, read_generation
 from dcnr.gateway.pending_answer import PendingAnswer
-from dcnr.inference.sampling_defaults import own_sampling
 
 SOURCES_TEMPERATURE = 0.3
 """Highest default temperature of an answer with passages. At 1, which many models have, small ones stray from them."""

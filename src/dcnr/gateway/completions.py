@@ -8,17 +8,17 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import Response
 
-from dcnr.completions.parameters import TEXT_MAX_TOKENS, read_completions
-from dcnr.completions.ports import Tokenizer
-from dcnr.completions.prompts import read_prompts
-from dcnr.completions.structured import read_structure
-from dcnr.completions.text_stream import TextChunk
+from dcnr.compute.completions.parameters import TEXT_MAX_TOKENS, read_completions
+from dcnr.compute.completions.ports import Tokenizer
+from dcnr.compute.completions.prompts import read_prompts
+from dcnr.compute.completions.structured import read_structure
+from dcnr.compute.completions.text_stream import TextChunk
 from dcnr.gateway.generation import gateway_of, read_generation, read_request
 from dcnr.gateway.responding import respond
 from dcnr.gateway.routes import MODEL_USERS, Route
 from dcnr.gateway.tokenization import finite, token_text
 from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter
-from dcnr.inference_types import TokenLogprobs
+from dcnr.model.requests import TokenLogprobs
 
 
 async def _complete(request: Request) -> Response:

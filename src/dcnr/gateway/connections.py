@@ -17,7 +17,7 @@ from typing import Any
 from starlette.responses import JSONResponse, Response
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.errors import NoCapacity
 from dcnr.gateway.errors import body, refusal
 

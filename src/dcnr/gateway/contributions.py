@@ -11,20 +11,27 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dcnr.answers.prompts import allowed_model
-from dcnr.completions.fields import Fields
+from dcnr.community.people.corrections import QUESTION_CHARACTERS, unanswered
+from dcnr.community.people.examples import (
+    BATCH_BYTES,
+    BATCH_EXAMPLES,
+    EXAMPLE_BYTES,
+    RatedExample,
+    check_batch,
+    checked_ids,
+)
+from dcnr.community.people.provenance import contributions
+from dcnr.compute.completions.fields import Fields
+from dcnr.compute.inference.chat.output import has_thinking_switch
 from dcnr.documents.grounding.injection_hints import addressing_quotes
 from dcnr.errors import InvalidData, Refused, Unavailable
+from dcnr.gateway.answers.prompts import allowed_model
 from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.personal_models import People
 from dcnr.gateway.routes import MEMBERS, PEOPLE, Callers, Route
-from dcnr.inference.chat.output import has_thinking_switch
-from dcnr.people.corrections import QUESTION_CHARACTERS, unanswered
-from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch, checked_ids
-from dcnr.people.provenance import contributions
 from dcnr.protocol import messages as m
-from dcnr.protocol.people import FOLLOWED_MOST
-from dcnr.session.release import CURRENT
+from dcnr.protocol.messages.people import FOLLOWED_MOST
+from dcnr.protocol.session.release import CURRENT
 
 JSON = "application/json"
 NUMBER_MOST = 2**53

@@ -12,7 +12,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.errors import NoCapacity
 from dcnr.gateway.ports import LiveState, NetworkState
 from dcnr.gateway.routes import ANYONE, Callers, Route

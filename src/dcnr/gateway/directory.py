@@ -8,16 +8,16 @@ from typing import Any
 
 from starlette.requests import Request
 
-from dcnr.completions.fields import Fields
+from dcnr.community.people.actions import outcome_of
+from dcnr.community.people.directory import KEY_BYTES, KEY_PREFIX, PEOPLE_MOST, key_sha256, no_key
+from dcnr.community.people.joining import DAY_S, DAYS, DAYS_MOST, SECRET_BYTES, USES
+from dcnr.compute.completions.fields import Fields
 from dcnr.errors import UnknownName
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.joining import address_in, derived_secret, qr_code
 from dcnr.gateway.links import join_links, personal_links
 from dcnr.gateway.organizers import as_organizer, organizer_route
 from dcnr.gateway.routes import MEMBERS
-from dcnr.people.actions import outcome_of
-from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, PEOPLE_MOST, key_sha256, no_key
-from dcnr.people.joining import DAY_S, DAYS, DAYS_MOST, SECRET_BYTES, USES
 from dcnr.protocol import messages as m
 
 _SHOWN = "person", "name", "added_unix_s", "link", "unconfirmed", "organizer", "seen"

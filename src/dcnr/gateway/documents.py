@@ -10,13 +10,13 @@ from typing import Any
 
 from starlette.requests import Request
 
-from dcnr.answers.revisions import revised_by
-from dcnr.completions.fields import Fields
+from dcnr.compute.completions.fields import Fields
 from dcnr.documents.calls import list_documents
 from dcnr.documents.content.document_date import document_date
 from dcnr.documents.content.passages import DocumentText
 from dcnr.documents.grounding.injection import omitted_spans, shown_label
 from dcnr.errors import UnknownName, UsageError
+from dcnr.gateway.answers.revisions import revised_by
 from dcnr.gateway.contributions import addressing_in, key_of, people_of, route
 from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.organizers import as_organizer

@@ -8,12 +8,12 @@ from typing import Any
 
 from starlette.requests import Request
 
-from dcnr.completions.fields import Fields
+from dcnr.community.people.erasure import PARTS, lagging_copies
+from dcnr.compute.completions.fields import Fields
 from dcnr.errors import Unavailable
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.organizers import as_organizer, organizer_route
 from dcnr.gateway.routes import PEOPLE
-from dcnr.people.erasure import PARTS, lagging_copies
 from dcnr.protocol import messages as m
 
 

@@ -1,7 +1,7 @@
 """Weighted fair queuing of people's completions.
 
 The slots are divided by weighted max-min fairness. A completion within its person's share starts at once, even if others hold more than
-their share: the replica's scheduler then preempts those (:mod:`dcnr.inference.scheduler`).
+their share: the replica's scheduler then preempts those (:mod:`dcnr.compute.inference.scheduler`).
 
 Among equal claims, as when there are more people than slots, the earliest virtual finish time wins (self-clocked fair queuing: Golestani,
 1994). It is fixed when a completion arrives, and lies further ahead the more its person has asked for. Later arrivals get later times, so

@@ -8,18 +8,20 @@ from typing import Any
 
 from starlette.requests import Request
 
-from dcnr.answers.outcome import Outcome
-from dcnr.answers.ports import TextModel
-from dcnr.answers.search.index import numbered
-from dcnr.completions.fields import Fields
-from dcnr.completions.request import CompletionParams
-from dcnr.completions.sandboxes.grammars import GrammarSandbox
-from dcnr.completions.structured import Structure
-from dcnr.completions.text_stream import TextChunk, complete
-from dcnr.completions.tools import Tool
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.base.privacy import Audience, Privacy, audience_named
+from dcnr.community.trust.readers import strictest
+from dcnr.compute.completions.fields import Fields
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.compute.completions.sandboxes.grammars import GrammarSandbox
+from dcnr.compute.completions.structured import Structure
+from dcnr.compute.completions.text_stream import TextChunk, complete
+from dcnr.compute.completions.tools import Tool
 from dcnr.errors import UnknownName
 from dcnr.gateway.admission import OpenRequest
+from dcnr.gateway.answers.outcome import Outcome
+from dcnr.gateway.answers.ports import TextModel
+from dcnr.gateway.answers.search.index import numbered
 from dcnr.gateway.monitoring import Metrics
 from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.personal_models import People, PersonalModels
@@ -28,9 +30,7 @@ from dcnr.gateway.queue_places import PAGE_HEADER, QueuePlaces, Waiter
 from dcnr.gateway.routes import Callers, not_the_owners_account
 from dcnr.gateway.shared_models import CACHE_SALT, SharedModels
 from dcnr.gateway.unsupported import refuse_unsupported
-from dcnr.privacy import Audience, Privacy, audience_named
-from dcnr.session.release import CURRENT
-from dcnr.trust.readers import strictest
+from dcnr.protocol.session.release import CURRENT
 
 DOCUMENTS_SUFFIX = "+documents"
 """The end of a model name that asks for passages, for programs that cannot add a field to their requests."""

@@ -7,11 +7,11 @@ from typing import Any
 
 from starlette.requests import Request
 
-from dcnr.completions.fields import Fields
+from dcnr.community.membership import health
+from dcnr.community.membership.names import name_of
+from dcnr.compute.completions.fields import Fields
 from dcnr.gateway.contributions import JSON, people_of
 from dcnr.gateway.organizers import as_organizer, organizer_route
-from dcnr.membership import health
-from dcnr.membership.names import name_of
 from dcnr.protocol import messages as m
 
 

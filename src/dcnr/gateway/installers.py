@@ -10,9 +10,9 @@ from pathlib import Path
 from starlette.requests import Request
 from starlette.responses import Response
 
+from dcnr.base.platform.shell import quote_powershell
+from dcnr.community.membership.invite import Invite
 from dcnr.gateway.routes import ANYONE, Route
-from dcnr.membership.invite import Invite
-from dcnr.platform.shell import quote_powershell
 
 _PACKAGE = Path(__file__).resolve().parents[1]
 _FOLDER = "download"

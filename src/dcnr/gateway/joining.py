@@ -10,14 +10,14 @@ from typing import Any
 import segno
 from starlette.requests import Request
 
-from dcnr.completions.fields import Fields
+from dcnr.community.membership.rate_limit import TokenBuckets
+from dcnr.community.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
+from dcnr.community.people.joining import link_id, unknown_link
+from dcnr.compute.completions.fields import Fields
 from dcnr.errors import NoCapacity, Refused, Unavailable
 from dcnr.gateway.contributions import JSON, key_of, people_of, route
 from dcnr.gateway.links import personal_links
 from dcnr.gateway.routes import ANYONE, PEOPLE, Route
-from dcnr.membership.rate_limit import TokenBuckets
-from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
-from dcnr.people.joining import link_id, unknown_link
 from dcnr.protocol import messages as m
 
 _REQUESTS_PER_S, _REQUESTS_AT_ONCE = 2.0, 300

@@ -10,9 +10,9 @@ import re
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from dcnr.community.people.directory import KEY_PREFIX
 from dcnr.errors import Refused
 from dcnr.gateway.contributions import key_of
-from dcnr.people.directory import KEY_PREFIX
 
 PATH = "/api/v1/cookie/key"
 _LIFETIME_S = 400 * 24 * 3600

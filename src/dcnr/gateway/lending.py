@@ -7,7 +7,8 @@ from typing import Any
 
 from starlette.requests import Request
 
-from dcnr.completions.fields import Fields
+from dcnr.community.membership.invite import SECRET_CHARACTERS, Invite
+from dcnr.compute.completions.fields import Fields
 from dcnr.gateway.contributions import JSON, key_of, people_of, route
 from dcnr.gateway.installers import Installers
 from dcnr.gateway.joining import address_in, derived_secret
@@ -15,7 +16,6 @@ from dcnr.gateway.links import invite_addresses
 from dcnr.gateway.organizers import as_organizer, organizer_route
 from dcnr.gateway.routes import MEMBERS, Route
 from dcnr.ids import PeerId
-from dcnr.membership.invite import SECRET_CHARACTERS, Invite
 from dcnr.protocol import messages as m
 
 

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from ipaddress import ip_address
 from urllib.parse import urlencode, urlsplit
 
-from dcnr.membership.reachability import host_of, is_ip, join_address
-from dcnr.protocol.status import Status
+from dcnr.community.membership.reachability import host_of, is_ip, join_address
+from dcnr.protocol.messages.status import Status
 
 JOIN = "#join="
 

@@ -18,15 +18,15 @@ from starlette.middleware.cors import CORSMiddleware
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.base.platform.accounts import is_own_connection
+from dcnr.community.people.directory import KEY_PREFIX, UNKNOWN_KEY
 from dcnr.errors import DCNRError, NoCapacity, NotAdmitted
 from dcnr.gateway.admission import Admission, OpenRequest
 from dcnr.gateway.errors import body, refusal
 from dcnr.gateway.monitoring import HEALTH, Metrics
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.gateway.routes import Callers, Route, admitted_callers, check_caller
-from dcnr.people.directory import KEY_PREFIX, UNKNOWN_KEY
-from dcnr.platform.accounts import is_own_connection
 
 _DOCUMENT_UPLOAD = "/api/v1/documents/upload"
 _UPLOADS_OPEN = 4

@@ -7,15 +7,15 @@ from typing import Any
 
 from starlette.requests import Request
 
-from dcnr.answers.corrections.paraphrases import Matcher
-from dcnr.answers.corrections.unanswered import GROUPED_MOST, frequent_questions
-from dcnr.completions.fields import Fields
+from dcnr.community.people.submission import UNANSWERED
+from dcnr.compute.completions.fields import Fields
 from dcnr.documents.calls import list_history
 from dcnr.errors import Refused
+from dcnr.gateway.answers.corrections.paraphrases import Matcher
+from dcnr.gateway.answers.corrections.unanswered import GROUPED_MOST, frequent_questions
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.organizers import as_organizer, organizer_route
 from dcnr.gateway.routes import MODERATORS
-from dcnr.people.submission import UNANSWERED
 from dcnr.protocol import messages as m
 
 

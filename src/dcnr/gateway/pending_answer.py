@@ -1,4 +1,4 @@
-"""Keeps a request alive while :mod:`dcnr.answers.plan` decides its outcome."""
+"""Keeps a request alive while :mod:`dcnr.gateway.answers.plan` decides its outcome."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import replace
 
-from dcnr.answers.cited_text import within_limits
-from dcnr.answers.plan import AnswerRequest, Planner
-from dcnr.answers.ports import TextModel
-from dcnr.answers.prompts import ChatPrompt
-from dcnr.completions.request import CompletionParams
-from dcnr.completions.text_stream import TextChunk
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.compute.completions.text_stream import TextChunk
 from dcnr.errors import DCNRError
+from dcnr.gateway.answers.cited_text import within_limits
+from dcnr.gateway.answers.plan import AnswerRequest, Planner
+from dcnr.gateway.answers.ports import TextModel
+from dcnr.gateway.answers.prompts import ChatPrompt
 from dcnr.gateway.generation import Gateway, GenerationRequest
 
 ReadGeneration = Callable[[ChatPrompt], Awaitable[GenerationRequest]]
@@ -24,7 +24,7 @@ _POLL_S = 0.25
 
 
 class PendingAnswer:
-    """A request that searches the documents. Implements :class:`~dcnr.answers.plan.Asker`. ``read`` parses its fields for a prompt."""
+    """A request that searches the documents. Implements :class:`~dcnr.gateway.answers.plan.Asker`. ``read`` parses its fields for a prompt."""
 
     def __init__(self, gateway: Gateway, planner: Planner, request: AnswerRequest, read: ReadGeneration) -> None:
         self._gateway, self._planner, self._request, self._read = gateway, planner, request, read

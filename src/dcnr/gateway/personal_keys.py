@@ -9,16 +9,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.base.privacy import Audience, Privacy
+from dcnr.community.membership.rate_limit import TokenBuckets
+from dcnr.community.people.directory import UNKNOWN_KEY, key_sha256
+from dcnr.community.people.joining import not_confirmed
 from dcnr.errors import DCNRError, NoCapacity, NotAdmitted, Unavailable
 from dcnr.gateway.errors import described
 from dcnr.gateway.ports import PeopleCalls
 from dcnr.gateway.routes import Callers
 from dcnr.gateway.siblings import siblings_in
-from dcnr.membership.rate_limit import TokenBuckets
-from dcnr.people.directory import UNKNOWN_KEY, key_sha256
-from dcnr.people.joining import not_confirmed
-from dcnr.privacy import Audience, Privacy
 from dcnr.protocol import messages as m
 
 _FETCH_PAUSE_S = 0.1

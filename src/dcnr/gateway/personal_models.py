@@ -11,20 +11,20 @@ from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import dataclass, replace
 from typing import Any
 
-from dcnr.answers.corrections.lookup import Corrections
-from dcnr.answers.library import Library
-from dcnr.answers.plan import Planner
-from dcnr.answers.ports import TextModel
-from dcnr.completions.request import CompletionParams
-from dcnr.completions.text_stream import TextChunk, complete
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.community.people.examples import RatedExample
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.compute.completions.text_stream import TextChunk, complete
 from dcnr.errors import Refused, UnknownName
+from dcnr.gateway.answers.corrections.lookup import Corrections
+from dcnr.gateway.answers.library import Library
+from dcnr.gateway.answers.plan import Planner
+from dcnr.gateway.answers.ports import TextModel
 from dcnr.gateway.fair_queue import FairQueue
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.gateway.ports import Listed, PeopleCalls, ReadExamples, TextModels
 from dcnr.gateway.queue_places import Waiter
-from dcnr.people.examples import RatedExample
-from dcnr.session.release import CURRENT
+from dcnr.protocol.session.release import CURRENT
 
 _TOKENS_PER_COMPLETION = 256
 """Number of generated tokens that count in the fair queue as much as one more completion."""

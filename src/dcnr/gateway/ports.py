@@ -6,9 +6,9 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from dcnr.answers.ports import TextModel
-from dcnr.people.examples import RatedExample
-from dcnr.protocol.base import Message
+from dcnr.community.people.examples import RatedExample
+from dcnr.gateway.answers.ports import TextModel
+from dcnr.protocol.messages.base import Message
 
 ReadExamples = Callable[[str, bytes], tuple[list[RatedExample], dict[str, str]]]
 """Reads an uploaded file, given its name and content. Returns its examples, and by heading how it was read. It blocks."""
@@ -45,7 +45,7 @@ class NetworkState(LiveState, Protocol):
 
 
 class PeopleCalls(Protocol):
-    """A client for the requests of :mod:`dcnr.protocol.people`. Both methods raise the orchestrator's refusal."""
+    """A client for the requests of :mod:`dcnr.protocol.messages.people`. Both methods raise the orchestrator's refusal."""
 
     async def expect[Reply: Message](self, message: Message, kind: type[Reply]) -> Reply: ...
 

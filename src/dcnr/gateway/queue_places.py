@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from dcnr.completions.outputs import DECODING
-from dcnr.completions.text_stream import TextChunk
+from dcnr.compute.completions.outputs import DECODING
+from dcnr.compute.completions.text_stream import TextChunk
 
 PAGE_HEADER = "DCNR-Page"
 """The header with the random id of an open page. Its requests wait for a loading model, and it can ask for their place."""

@@ -9,10 +9,10 @@ from contextlib import aclosing
 
 from starlette.responses import Response
 
-from dcnr.answers.cited_text import cited
-from dcnr.completions.text_stream import TextChunk, interleave
+from dcnr.compute.completions.text_stream import TextChunk, interleave
 from dcnr.documents.grounding.citations import Citer
 from dcnr.errors import DCNRError
+from dcnr.gateway.answers.cited_text import cited
 from dcnr.gateway.generation import GenerationRequest
 from dcnr.gateway.pending_answer import PendingAnswer
 from dcnr.gateway.writing import EventStream, ResponseWriter, ascii_json

@@ -11,13 +11,13 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import Response
 
-from dcnr.answers.ports import TextModel
-from dcnr.completions.fields import Fields
-from dcnr.completions.parameters import read_sampling
-from dcnr.completions.text_stream import TextChunk
-from dcnr.completions.tools import Tool
+from dcnr.compute.completions.fields import Fields
+from dcnr.compute.completions.parameters import read_sampling
+from dcnr.compute.completions.text_stream import TextChunk
+from dcnr.compute.completions.tools import Tool
 from dcnr.errors import DCNRError
 from dcnr.gateway.annotations import URL_CITATION, open_webui_event, url_citations
+from dcnr.gateway.answers.ports import TextModel
 from dcnr.gateway.chats import ChatFields
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import Gateway, gateway_of, read_request
@@ -26,7 +26,7 @@ from dcnr.gateway.routes import MODEL_USERS, Route
 from dcnr.gateway.tokenization import logprob_entries
 from dcnr.gateway.unsupported import refuse_unsupported_in_responses
 from dcnr.gateway.writing import ResponseWriter, event
-from dcnr.inference_types import LENGTH
+from dcnr.model.requests import LENGTH
 
 _ITEMS = {
     "reasoning": ("rs", "reasoning_text"),

@@ -10,10 +10,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Scope
 
+from dcnr.community.people.joining import not_confirmed
+from dcnr.community.people.organizers import not_an_organizer
 from dcnr.errors import NotAdmitted, Refused
 from dcnr.gateway.errors import path_advice
-from dcnr.people.joining import not_confirmed
-from dcnr.people.organizers import not_an_organizer
 
 
 class Callers(Flag):

@@ -8,12 +8,12 @@ from typing import Any
 
 from starlette.requests import Request
 
-from dcnr.answers.prompts import current_date
-from dcnr.answers.quotes.choice import quoted_reply
-from dcnr.answers.search.index import Source, numbered
-from dcnr.completions.fields import Fields
+from dcnr.compute.completions.fields import Fields
 from dcnr.documents.calls import list_documents
 from dcnr.documents.language.detection import asked_language
+from dcnr.gateway.answers.prompts import current_date
+from dcnr.gateway.answers.quotes.choice import quoted_reply
+from dcnr.gateway.answers.search.index import Source, numbered
 from dcnr.gateway.contributions import JSON, people_of, route
 from dcnr.gateway.routes import MEMBERS
 

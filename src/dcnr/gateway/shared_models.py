@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from dcnr.answers.ports import TextModel
 from dcnr.errors import UnknownName
+from dcnr.gateway.answers.ports import TextModel
 from dcnr.gateway.ports import Listed, TextModels
 
 CACHE_SALT = "other accounts"

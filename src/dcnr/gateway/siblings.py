@@ -6,7 +6,7 @@ import re
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
-from dcnr.membership.reachability import is_ip
+from dcnr.community.membership.reachability import is_ip
 from dcnr.protocol import messages as m
 
 _URL = re.compile(r"(https?://[a-z0-9.-]+(?::[0-9]+)?)(?:/[A-Za-z0-9._~/-]*)?")

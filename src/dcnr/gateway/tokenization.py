@@ -8,10 +8,10 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dcnr.completions.messages import read_conversation
-from dcnr.completions.ports import Tokenizer
-from dcnr.completions.prompts import read_tokens
-from dcnr.completions.text_stream import TextChunk
+from dcnr.compute.completions.messages import read_conversation
+from dcnr.compute.completions.ports import Tokenizer
+from dcnr.compute.completions.prompts import read_tokens
+from dcnr.compute.completions.text_stream import TextChunk
 from dcnr.gateway.generation import gateway_of, read_request
 from dcnr.gateway.routes import MODEL_USERS, Route
 

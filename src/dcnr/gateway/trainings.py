@@ -6,7 +6,7 @@ from typing import Any
 
 from starlette.requests import Request
 
-from dcnr.completions.fields import Fields
+from dcnr.compute.completions.fields import Fields
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, people_of
 from dcnr.gateway.organizers import as_organizer, organizer_route
 from dcnr.protocol import messages as m

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from dcnr.completions.fields import Fields
+from dcnr.compute.completions.fields import Fields
 
 _OFF: tuple[Any, ...] = (False, "", [], {})
 _NEUTRAL: Mapping[str, tuple[Any, ...]] = {

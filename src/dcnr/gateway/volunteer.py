@@ -10,7 +10,7 @@ from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.errors import Refused, UsageError
 from dcnr.gateway import dashboard
 from dcnr.gateway.application import guarded_app

@@ -14,12 +14,12 @@ from typing import Any
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from dcnr.answers.cited_text import correction_citations
-from dcnr.completions.fields import Fields
-from dcnr.completions.text_stream import TextChunk
+from dcnr.compute.completions.fields import Fields
+from dcnr.compute.completions.text_stream import TextChunk
 from dcnr.documents.grounding.citations import Citer
 from dcnr.errors import DCNRError
 from dcnr.gateway.annotations import open_webui_event
+from dcnr.gateway.answers.cited_text import correction_citations
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import Gateway, GenerationRequest
 

@@ -1,6 +1,6 @@
 """The LoRA rewrite: freezes a model's weights, and inserts an adapter VNode before each target layer, in the same kernel group.
 
-An adapter only holds its matrices and passes its input on. :mod:`dcnr.compute.lora` adds their product to the layer's.
+An adapter only holds its matrices and passes its input on. :mod:`dcnr.compute.training.lora` adds their product to the layer's.
 """
 
 from __future__ import annotations

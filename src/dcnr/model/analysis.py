@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import pairwise
 
+from dcnr.base.name_lists import NAMED_MOST, fewer
 from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model import kernel_groups
@@ -17,7 +18,6 @@ from dcnr.model.graph import CostSpec, Definition, MetricSpec, network_id
 from dcnr.model.network import KernelGroup, Network, VNodeInfo, required_group
 from dcnr.model.node_type import FLOATING, taken
 from dcnr.model.output_checks import check_ends
-from dcnr.name_lists import NAMED_MOST, fewer
 
 
 def analyse(definition: Definition, *, with_adapters: bool = False) -> Network:

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable
 from itertools import accumulate, pairwise
 
-from dcnr.config import LIMITS, Limits
+from dcnr.base.limits import LIMITS, Limits
 from dcnr.ids import VNodeId
 from dcnr.model.inference_memory import CacheCost, InferenceMemory, cache_cost, kv_capacity, max_context
 from dcnr.model.kv_cache_support import matrices_of, serving_bytes, state_of

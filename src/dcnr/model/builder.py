@@ -21,6 +21,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from dcnr.base.name_lists import nearest
 from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
@@ -37,7 +38,6 @@ from dcnr.model.node_type import (
     taken,
 )
 from dcnr.model.types import CATALOGUE, find_type, normalise_config
-from dcnr.name_lists import nearest
 
 _SHORT = {"alias": "shared_weight_alias", "tie": "tie_weight_alias"}
 
@@ -125,10 +125,10 @@ class Graph:
 
     def to_torch(self, seed: int = 0) -> Any:
         """Returns this graph as a plain ``torch.nn.Module`` with the initial weights of a session with ``seed``."""
-        from dcnr.installation import require_torch
+        from dcnr.base.installation import require_torch
 
         require_torch("to_torch")
-        from dcnr.compute.module import to_torch
+        from dcnr.compute.training.module import to_torch
 
         return to_torch(self.definition(), seed, self.input_names)
 

@@ -6,7 +6,8 @@ import math
 from collections.abc import Sequence
 from dataclasses import replace
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.base.name_lists import NAMED_MOST, fewer, nearest
 from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model import kernel_groups
@@ -30,7 +31,6 @@ from dcnr.model.node_type import (
 from dcnr.model.slots import SlotFeed, assign_slots, slot_numbers
 from dcnr.model.tensor_types import TENSOR_TYPES_KEY, typed
 from dcnr.model.types import OPTIMIZER_KEYS, cut, find_type, normalise_config
-from dcnr.name_lists import NAMED_MOST, fewer, nearest
 
 MORE = "and more: fix these first"
 """Final message once the limit of ``network_problems`` reported problems is reached."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.model.inference_memory import InferenceMemory, kv_capacity, memory
 from dcnr.model.network import Network
 

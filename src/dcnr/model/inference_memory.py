@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from dcnr.config import LIMITS, Limits
+from dcnr.base.limits import LIMITS, Limits
 from dcnr.ids import VNodeId
 from dcnr.model.kv_cache_support import serving_bytes, state_bytes
 from dcnr.model.memory_budget import KV_CACHE_SHARE

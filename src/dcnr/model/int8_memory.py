@@ -62,7 +62,7 @@ def recomputed_bytes(network: Network, vnodes: Iterable[VNodeId] | None = None, 
 
 
 def workspace_bytes(network: Network, vnodes: Collection[VNodeId], *, rows: int, training: bool) -> int:
-    """Returns the bytes of the buffers that all kernel groups and the loss use in turn (:class:`dcnr.qlora.planner.Planner`).
+    """Returns the bytes of the buffers that all kernel groups and the loss use in turn (:class:`dcnr.compute.qlora.planner.Planner`).
 
     All parts of a model count the workspace of its largest block, so that joining two parts never needs more than the larger one.
     """

@@ -127,7 +127,7 @@ class Network:
     written: Definition | None = field(default=None, repr=False, compare=False)
     """With an int8 base, the model as in its file, which names the packed weights. Another process applies ``rewrites`` to it."""
     trims_padding: bool = False
-    """Whether a microbatch ends with its longest example (:mod:`dcnr.compute.padding`), so that tensors may be shorter than declared."""
+    """Whether a microbatch ends with its longest example (:mod:`dcnr.compute.training.padding`), so that tensors may be shorter than declared."""
 
     @property
     def results(self) -> tuple[OutputSpec, ...]:

@@ -254,7 +254,7 @@ class Example:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Probe:
-    """The known-answer test of a node type in the portable numeric class (:mod:`dcnr.compute.node_probes`)."""
+    """The known-answer test of a node type in the portable numeric class (:mod:`dcnr.compute.training.node_probes`)."""
 
     example: Example
     """A sample node with odd sizes, large enough for the library's vectorized and scalar code."""

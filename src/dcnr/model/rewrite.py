@@ -9,7 +9,7 @@ session's record names those that it was trained with.
 - ``tied_head``: a tied ``linear`` that only feeds a ``ce_logits`` loss becomes ``tied_lm_head_ce`` under the loss's id. Only in training,
   since inference needs the logits. With LoRA or trimmed padding, it is also done if the logits are a declared output.
 
-A recipe asks for four more (:attr:`dcnr.training.recipe.Recipe.rewrites`), whose stored names contain their settings:
+A recipe asks for four more (:attr:`dcnr.model.recipe.recipe.Recipe.rewrites`), whose stored names contain their settings:
 
 - ``context:N``: the inputs have N tokens (:mod:`dcnr.model.positions`).
 - ``lora:...``: the weights are frozen, and adapters are inserted (:mod:`dcnr.model.adapters`). Releases keep this one.

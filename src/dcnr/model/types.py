@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dcnr.base.name_lists import nearest
 from dcnr.model.catalogue import attention, dense, elementwise, experts, images, joins, losses, norms, recurrent, views
 from dcnr.model.catalogue.lora import ADAPTER
 from dcnr.model.graph import INTEGERS, ConfigValue
@@ -22,7 +23,6 @@ from dcnr.model.node_type import (
     TensorSpec,
 )
 from dcnr.model.released import RELEASED_NAMES
-from dcnr.name_lists import nearest
 
 OPTIMIZER_KEYS: Final = ("optimizer", "lr_scale", "weight_decay", "trainable", "init", "init_std", "output_init_std")
 """Config keys for training and initializing a weight. Only the node that owns it may have them, not one that is tied to it."""

@@ -33,7 +33,7 @@ class WeightFormat:
 
     name: str
     packing: str
-    """The module of :mod:`dcnr.kernels.formats` that packs a matrix and has the kernel that multiplies by it."""
+    """The module of :mod:`dcnr.compute.kernels.formats` that packs a matrix and has the kernel that multiplies by it."""
     layout: tuple[int, ...] = _GROUPED
     """Identifies the order of the packing's bytes in a cache file. Raise its first number with any other change of that
     order."""

@@ -1,11 +1,14 @@
-"""The orchestrator's state machine: places VNodes on PNodes, tracks every step, and recovers from failures. It runs no model.
+"""The orchestrator: places VNodes on PNodes, watches them, recovers from failures, and audits. It runs no model.
 
-Its layers, from the top (``pyproject.toml`` has the exact contract):
+``process`` wires it to its I/O. The rest is one state machine, whose root is ``orchestrator``. From the top:
 
-1. ``orchestrator``, the root machine, passes events to ``pnodes`` and ``requests``. Its ``role`` is ``primary`` on the store, and
-   ``standby`` on a mirror.
-2. Services for all sessions: ``people``, ``passing``, ``releases``, ``ownership`` and ``inference``.
-3. The ``owner`` of one session builds both training strategies, ``pipeline`` and ``data_parallel``.
-4. What the strategies share: the controllers in ``session``, and ``audit``, ``steps`` and ``placement``.
-5. ``community``, the logs in the store, and ``effects``, through which everything acts.
+- ``role``: it is ``primary`` on the store, and ``standby`` on a mirror.
+- ``requests``, ``pnodes``: the calls of clients, and the PNodes that are connected.
+- ``people``, ``releases``, ``passing``: members' submissions and votes; named models; their weights between PNodes.
+- ``inference``: the replicas of served models. ``ownership``: which orchestrator commands a session.
+- ``owner``, ``session``: the controllers of one session, and its recovery.
+- ``pipeline``, ``data_parallel``: the two training strategies.
+- ``audit``: recomputes the work of untrusted PNodes, and convicts those that have lied.
+- ``placement``, ``steps``: where VNodes go; when a step and its checkpoint are done.
+- ``community``: admissions, the charter, distrust and the ledger. ``effects``: the way in which all parts act.
 """

@@ -8,10 +8,10 @@ from contextlib import suppress
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import SessionId
-from dcnr.machine import StoreDelete
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import read_state
-from dcnr.session.log import log_prefix
+from dcnr.protocol.machine import StoreDelete
+from dcnr.protocol.session.log import log_prefix
 
 
 async def remove(effects: Effects, session: SessionId) -> None:

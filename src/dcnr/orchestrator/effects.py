@@ -12,11 +12,20 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.community.membership.community import ENTRY, Community
+from dcnr.community.membership.identity import Signer, Verify, sign
+from dcnr.community.membership.roster import Roster
+from dcnr.community.trust.readers import TRUSTED_DATA
+from dcnr.community.trust.standing import Standing
 from dcnr.errors import DCNRError, Refused, StoreUnavailable
-from dcnr.flow import Asked, Flow, Flows, Sleep
 from dcnr.ids import PeerId, SessionId, sha256_of
-from dcnr.machine import (
+from dcnr.model.graph import json_bytes
+from dcnr.model.recipe.dataset import Manifest, manifest_key
+from dcnr.orchestrator.pace import Pace
+from dcnr.orchestrator.phase import OnPhase
+from dcnr.protocol import messages as m
+from dcnr.protocol.machine import (
     Effect,
     Emit,
     Instant,
@@ -34,19 +43,10 @@ from dcnr.machine import (
     StoreTaken,
     StoreWeights,
 )
-from dcnr.membership.community import ENTRY, Community
-from dcnr.membership.identity import Signer, Verify, sign
-from dcnr.membership.roster import Roster
-from dcnr.model.graph import json_bytes
-from dcnr.orchestrator.pace import Pace
-from dcnr.orchestrator.phase import OnPhase
-from dcnr.protocol import messages as m
-from dcnr.session import tokens
-from dcnr.session.log import Author, Entry
-from dcnr.session.record import Record
-from dcnr.training.dataset import Manifest, manifest_key
-from dcnr.trust.readers import TRUSTED_DATA
-from dcnr.trust.standing import Standing
+from dcnr.protocol.machine.flow import Asked, Flow, Flows, Sleep
+from dcnr.protocol.session import tokens
+from dcnr.protocol.session.log import Author, Entry
+from dcnr.protocol.session.record import Record
 
 WallClock = Callable[[Instant], float]
 """Function that returns the Unix time. Only a simulated clock derives it from the monotonic argument: a real one can be set, and runs on

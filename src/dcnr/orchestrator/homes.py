@@ -6,19 +6,19 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import suppress
 
+from dcnr.community.membership.roster import Node
+from dcnr.community.trust.readers import documents_privacy, may_read
 from dcnr.errors import DCNRError, ProtocolError
 from dcnr.ids import LogIndex, PeerId, SessionId, Sha256
-from dcnr.machine import Instant
-from dcnr.membership.roster import Node
 from dcnr.orchestrator.community.rules import reader_of, trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.sessions import ID_CHARACTERS, Sessions
 from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.log import log_key, manifest_key
-from dcnr.trust.readers import documents_privacy, may_read
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.session.checkpoint import CheckpointManifest
+from dcnr.protocol.session.log import log_key, manifest_key
 
 _ANY_ENTRY = LogIndex(2**31 - 1)
 """A log index beyond all others, with which a PNode deletes a session's files whatever it has heard of that session."""

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from dcnr.base.name_lists import fewer
+from dcnr.base.sizes import mb
+from dcnr.community.membership.roster import Node
 from dcnr.ids import PeerId
-from dcnr.membership.roster import Node
-from dcnr.name_lists import fewer
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.session.eligibility import missing_software
-from dcnr.system.sizes import mb
 
 
 def why_idle(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from dcnr.errors import UnknownName
-from dcnr.session.release import Release
+from dcnr.protocol.session.release import Release
 
 PREFIX_LEAST = 4
 """Minimum length of an id prefix. Shorter ones are refused as probable typing errors."""

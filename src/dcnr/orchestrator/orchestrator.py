@@ -7,10 +7,44 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from dcnr.config import VERSION, Limits
+from dcnr.base.limits import VERSION, Limits
+from dcnr.community.membership.community import NO_COMMUNITY, Community
+from dcnr.community.membership.discovery import DialTarget
+from dcnr.community.membership.gossip import Gossip, Presence
+from dcnr.community.membership.identity import Signer
 from dcnr.errors import Refused, UsageError
 from dcnr.ids import AUDIT, SERVING, Incarnation, PeerId, SessionId
-from dcnr.machine import (
+from dcnr.model.recipe.recipe import FEATURES
+from dcnr.orchestrator.audit.auditors import Auditors
+from dcnr.orchestrator.audit.draws import AuditDraws
+from dcnr.orchestrator.audit.responses.audits import ResponseAudits
+from dcnr.orchestrator.community.admissions import Admissions
+from dcnr.orchestrator.community.distrust import Distrust
+from dcnr.orchestrator.community.domains import Domains
+from dcnr.orchestrator.community.ledger import StoredLedger
+from dcnr.orchestrator.community.operators import Operators
+from dcnr.orchestrator.community.rules import forbidden
+from dcnr.orchestrator.effects import Effects, WallClock
+from dcnr.orchestrator.inference.models import ServedModels
+from dcnr.orchestrator.inference.serving import Serving
+from dcnr.orchestrator.overview import Overview, overview
+from dcnr.orchestrator.ownership.leases import Leases
+from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.ownership.succession import Succession
+from dcnr.orchestrator.passing.tracker import WeightTracker
+from dcnr.orchestrator.phase import ENDED, OnPhase
+from dcnr.orchestrator.placement.planner import Planner
+from dcnr.orchestrator.pnodes import PNodes
+from dcnr.orchestrator.primary import PrimaryRole
+from dcnr.orchestrator.requests.clients import Clients
+from dcnr.orchestrator.requests.delivery import deliver
+from dcnr.orchestrator.requests.followers import Followers
+from dcnr.orchestrator.requests.set_aside import StoredSetAside
+from dcnr.orchestrator.requests.startup import StartupQueue
+from dcnr.orchestrator.role import Parts, Role
+from dcnr.orchestrator.store_health import WRITES
+from dcnr.protocol import messages as m
+from dcnr.protocol.machine import (
     AddressesChanged,
     CommitCopied,
     Computed,
@@ -47,47 +81,13 @@ from dcnr.machine import (
     StoreTaken,
     Tick,
 )
-from dcnr.membership.community import NO_COMMUNITY, Community
-from dcnr.membership.discovery import DialTarget
-from dcnr.membership.gossip import Gossip, Presence
-from dcnr.membership.identity import Signer
-from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.orchestrator.audit.draws import AuditDraws
-from dcnr.orchestrator.community.admissions import Admissions
-from dcnr.orchestrator.community.distrust import Distrust
-from dcnr.orchestrator.community.domains import Domains
-from dcnr.orchestrator.community.ledger import StoredLedger
-from dcnr.orchestrator.community.operators import Operators
-from dcnr.orchestrator.community.rules import forbidden
-from dcnr.orchestrator.effects import Effects, WallClock
-from dcnr.orchestrator.inference.audits import ResponseAudits
-from dcnr.orchestrator.inference.models import ServedModels
-from dcnr.orchestrator.inference.serving import Serving
-from dcnr.orchestrator.overview import Overview, overview
-from dcnr.orchestrator.ownership.leases import Leases
-from dcnr.orchestrator.ownership.sessions import Sessions
-from dcnr.orchestrator.ownership.succession import Succession
-from dcnr.orchestrator.passing.tracker import WeightTracker
-from dcnr.orchestrator.phase import ENDED, OnPhase
-from dcnr.orchestrator.placement.planner import Planner
-from dcnr.orchestrator.pnodes import PNodes
-from dcnr.orchestrator.primary import PrimaryRole
-from dcnr.orchestrator.requests.clients import Clients
-from dcnr.orchestrator.requests.delivery import deliver
-from dcnr.orchestrator.requests.followers import Followers
-from dcnr.orchestrator.requests.set_aside import StoredSetAside
-from dcnr.orchestrator.requests.startup import StartupQueue
-from dcnr.orchestrator.role import Parts, Role
-from dcnr.orchestrator.store_health import WRITES
-from dcnr.protocol import messages as m
-from dcnr.session.lineage import Lineage
-from dcnr.session.log import Author
-from dcnr.session.standby import StandbysSeen
-from dcnr.training.recipe import FEATURES
+from dcnr.protocol.session.lineage import Lineage
+from dcnr.protocol.session.log import Author
+from dcnr.protocol.session.standby import StandbysSeen
 
 
 class OrchestratorMachine:
-    """The sans-IO state machine of one orchestrator (:mod:`dcnr.machine`). ``secret`` signs data tokens (16 to 64 random bytes of this
+    """The sans-IO state machine of one orchestrator (:mod:`dcnr.protocol.machine`). ``secret`` signs data tokens (16 to 64 random bytes of this
     start). ``wall_clock`` gives the Unix time; its default, the monotonic time, suits only simulations. ``role`` is that of an
     orchestrator that writes the store, unless another is given."""
 

@@ -6,11 +6,10 @@ import ipaddress
 from dataclasses import dataclass, replace
 from typing import Protocol
 
+from dcnr.community.membership.liveness import Colour, Pulse
+from dcnr.community.membership.reachability import relayed_address
+from dcnr.community.membership.roster import Node, unfit
 from dcnr.ids import PeerId, SessionId, is_temporary
-from dcnr.machine import Instant, Knock, Knocked, LinkUp, RelayChanged
-from dcnr.membership.liveness import Colour, Pulse
-from dcnr.membership.reachability import relayed_address
-from dcnr.membership.roster import Node, unfit
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.community import distrust
 from dcnr.orchestrator.community.admissions import Admissions
@@ -25,7 +24,8 @@ from dcnr.orchestrator.naming import find_id
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.phase import Phase
 from dcnr.protocol import messages as m
-from dcnr.session.tokens import SECRET_BYTES_MOST
+from dcnr.protocol.machine import Instant, Knock, Knocked, LinkUp, RelayChanged
+from dcnr.protocol.session.tokens import SECRET_BYTES_MOST
 
 
 class HostingReports(Protocol):

@@ -5,23 +5,23 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
+from dcnr.community.membership.community import Community
+from dcnr.community.membership.roster import Node
+from dcnr.community.people.log import EVIDENCE
+from dcnr.community.trust.responses import WrongResponse
 from dcnr.errors import StoreUnavailable, Unavailable
 from dcnr.ids import PeerId, SessionId, Sha256, is_temporary
-from dcnr.machine import Event
-from dcnr.membership.community import Community
-from dcnr.membership.roster import Node
+from dcnr.orchestrator.audit.responses.findings import Finding
+from dcnr.orchestrator.audit.responses.withheld import WithheldFindings
 from dcnr.orchestrator.community.charter_log import CharterLog, StoredCharters
 from dcnr.orchestrator.community.distrust import LEDGER_PREFIX
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.homes import Homes
-from dcnr.orchestrator.inference.findings import Finding
-from dcnr.orchestrator.inference.withheld import WithheldFindings
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.people.trainings import Trainings
 from dcnr.orchestrator.role import DefaultAnswer, Parts
-from dcnr.people.log import EVIDENCE
 from dcnr.protocol import messages as m
-from dcnr.trust.responses import WrongResponse
+from dcnr.protocol.machine import Event
 
 _ENDS_RIGHTS = m.BlockPeer | m.RevokeInvite | m.ChangePerson | m.ErasePerson | m.DeliverSetAside | m.AcceptSetAside
 """The requests that can exclude a machine or remove a person."""

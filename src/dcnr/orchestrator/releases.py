@@ -6,18 +6,21 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from dcnr.community.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, Privacy, documents_privacy
+from dcnr.community.trust.weights import is_public
 from dcnr.errors import ProtocolError, Unavailable, UnknownName, UsageError
 from dcnr.ids import Sha256, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.model.network import Network
+from dcnr.model.recipe.dataset import TokenizerRef
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.naming import find_id, imported_model_names
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.orchestrator.unchecked_weights import UncheckedWeights
 from dcnr.protocol import messages as m
-from dcnr.session.record import Record
-from dcnr.session.release import (
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import (
     CURRENT,
     Release,
     Releases,
@@ -26,9 +29,6 @@ from dcnr.session.release import (
     release_in,
     tokenizer_of,
 )
-from dcnr.training.dataset import TokenizerRef
-from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, Privacy, documents_privacy
-from dcnr.trust.weights import is_public
 
 
 class StoredReleases:

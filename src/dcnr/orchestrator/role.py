@@ -9,20 +9,18 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from dcnr.flow import Flow
+from dcnr.community.membership.community import Community
+from dcnr.community.membership.gossip import Gossip
 from dcnr.ids import Sha256
-from dcnr.machine import Event
-from dcnr.membership.community import Community
-from dcnr.membership.gossip import Gossip
 from dcnr.orchestrator.audit.draws import AuditDraws
+from dcnr.orchestrator.audit.responses.audits import ResponseAudits
+from dcnr.orchestrator.audit.responses.findings import Finding
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.charter_log import CharterLog
 from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.audits import ResponseAudits
-from dcnr.orchestrator.inference.findings import Finding
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
@@ -31,6 +29,8 @@ from dcnr.orchestrator.pnodes import HostingReports, PNodes
 from dcnr.orchestrator.requests.clients import Clients
 from dcnr.orchestrator.requests.set_aside import StoredSetAside
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Event
+from dcnr.protocol.machine.flow import Flow
 
 DefaultAnswer = Callable[[], Flow[m.Message | None]]
 """Answers a request with the handlers that all roles share; ``None`` = the response is sent later."""

@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from dcnr.errors import ProtocolError
-from dcnr.flow import Asked, NoAnswer
 from dcnr.ids import Epoch, LogIndex, SessionId
-from dcnr.machine import StoreHint
 from dcnr.orchestrator.effects import Effects
-from dcnr.session.audit_facts import AuditFacts
-from dcnr.session.log import FOLDED, Entry, Kind, SessionState, apply_entry, head_key, log_key
+from dcnr.protocol.machine import StoreHint
+from dcnr.protocol.machine.flow import Asked, NoAnswer
+from dcnr.protocol.session.audit_facts import AuditFacts
+from dcnr.protocol.session.log import FOLDED, Entry, Kind, SessionState, apply_entry, head_key, log_key
 
 Body = Callable[[LogIndex], Mapping[str, Any]]
 """Builds a log entry's body when its turn comes, because only then its index and the state before it are known."""
@@ -102,7 +102,7 @@ class SessionLog:
 
     async def written(self, kind: Kind, body: Body) -> LogIndex:
         """Queues a log entry, and returns its index when it is durable and applied. Only an owner's entries are valid, so the session is
-        acquired first if needed. Raises :class:`~dcnr.flow.NoAnswer`, without appending, if another orchestrator owns the log."""
+        acquired first if needed. Raises :class:`~dcnr.protocol.machine.flow.NoAnswer`, without appending, if another orchestrator owns the log."""
 
         def ask(then: Callable[[LogIndex | None], None]) -> None:
             self._queue.append(_PendingAppend(kind=kind, body=body, then=then))

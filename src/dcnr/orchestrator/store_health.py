@@ -5,8 +5,8 @@ Other calls say less: a checkpoint may take minutes on a healthy store.
 
 from __future__ import annotations
 
-from dcnr.machine import Instant
 from dcnr.orchestrator.effects import Effects
+from dcnr.protocol.machine import Instant
 
 READS, WRITES = "does not answer", "accepts no writes"
 """The two kinds of probes. Each value is the phrase that describes a store which completes no such probe."""

@@ -7,18 +7,18 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any
 
+from dcnr.community.people.provenance import describe_unchecked
 from dcnr.errors import ProtocolError, Refused, UnknownName
-from dcnr.flow import Flow
 from dcnr.ids import Sha256
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
-from dcnr.people.provenance import describe_unchecked
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine.flow import Flow
 from dcnr.protocol.ranges import Ranges
-from dcnr.session.audit_facts import AuditFacts, within, without
-from dcnr.session.log import Base
-from dcnr.session.release import CopiedCheckpoint, Release, Releases, release_in
+from dcnr.protocol.session.audit_facts import AuditFacts, within, without
+from dcnr.protocol.session.log import Base
+from dcnr.protocol.session.release import CopiedCheckpoint, Release, Releases, release_in
 
 
 def _marks(session: str, manifest: str, steps: Iterable[tuple[int, int]]) -> list[m.UncheckedSteps]:

@@ -1,1 +1,9 @@
-"""The PNode's state machine: hosts VNodes, contributes gradients, serves models and keeps snapshots. Start with ``pnode.py``."""
+"""The PNode: hosts VNodes on a volunteer's machine, contributes gradients and serves models.
+
+``process`` wires it to its I/O, and ``workers`` computes. The rest is one state machine, whose root is ``pnode``:
+
+- ``hosting``: tickets, loading, snapshots and reports, which all hosted VNodes share.
+- ``pipeline``, ``data_parallel``, ``inference``: a pipeline stage, a contributor or updater, and a replica.
+- ``audit``: receipts and evidence of its own work, and checks of its neighbors'.
+- ``limits``, ``memory``, ``weight_cache``: the volunteer's limits, the memory budget, and the weights on its disk.
+"""

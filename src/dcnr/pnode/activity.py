@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
+from dcnr.base.sizes import mb
 from dcnr.ids import AUDIT, SERVING, SessionId, is_temporary
-from dcnr.protocol.heartbeats import describe_replica
 from dcnr.protocol.messages import Quarantined, ServingState, Status, WorkerRestart
+from dcnr.protocol.messages.heartbeats import describe_replica
 from dcnr.reason_codes import code_of
-from dcnr.system.sizes import mb
 
 ADVICE = (
     "Faulty memory and overclocking are the usual causes: `dcnr doctor --compute` tests the machine. If it has a GPU, `dcnr doctor "

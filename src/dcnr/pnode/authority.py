@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
+from dcnr.community.membership.community import Community
 from dcnr.ids import DatasetId, Epoch, NetworkId, PeerId, SessionId, is_temporary
-from dcnr.membership.community import Community
 from dcnr.protocol import messages as m
 
 _OF_PEERS = (m.TensorFrame, m.FrameAck, m.PartData)

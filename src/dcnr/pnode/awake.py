@@ -1,4 +1,4 @@
-"""Decides when a PNode keeps its machine from sleeping. :mod:`dcnr.roles.awake` carries that out."""
+"""Decides when a PNode keeps its machine from sleeping. :mod:`dcnr.pnode.process.awake` carries that out."""
 
 from __future__ import annotations
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.ids import SessionId
-from dcnr.machine import Compute, Effect, Instant
 from dcnr.pnode.hosting.host import Host
 from dcnr.pnode.jobs import Ids, Job
+from dcnr.protocol.machine import Compute, Effect, Instant
 
 _SESSIONS_KEPT = 64
 """Number of sessions whose task durations are remembered. They outlast a host, so that a slow PNode is not taken for hung again."""

@@ -1,15 +1,15 @@
-"""Spreads the news that a mirror has replaced (*continued*) a lost store (:mod:`dcnr.session.lineage`)."""
+"""Spreads the news that a mirror has replaced (*continued*) a lost store (:mod:`dcnr.protocol.session.lineage`)."""
 
 from __future__ import annotations
 
 import json
 from contextlib import suppress
 
-from dcnr.machine import Effect, Persist
 from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
-from dcnr.session.lineage import stores_in
-from dcnr.session.log import signed_from_json, signed_to_json
+from dcnr.protocol.machine import Effect, Persist
+from dcnr.protocol.session.lineage import stores_in
+from dcnr.protocol.session.log import signed_from_json, signed_to_json
 
 CONTINUATION = "continuation.json"
 """File in the PNode's home with the signed statement that a mirror has replaced a lost store."""

@@ -6,11 +6,11 @@ import json
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
-from dcnr.flow import Asked
 from dcnr.ids import Epoch, PeerId, SessionId
-from dcnr.machine import Effect, Persist, Send
 from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Effect, Persist, Send
+from dcnr.protocol.machine.flow import Asked
 
 FENCE = "fence.json"
 """File in the home that holds the fence."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.ids import SessionId
-from dcnr.machine import Effect, Emit, Exit, Instant, Send
 from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.links import LinkManager
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Effect, Emit, Exit, Instant, Send
 
 
 class Handover:

@@ -1,5 +1,5 @@
 """Garbage collection of a PNode's home: deletes the files of sessions and releases that are over, whatever messages the PNode has missed.
-It also refuses work that does not fit within the disk limit (:mod:`dcnr.system.home_space`).
+It also refuses work that does not fit within the disk limit (:mod:`dcnr.runtime.home.home_space`).
 
 The PNode regularly lists its home, and reports what it does not use. Orchestrators answer what nobody needs
 (:mod:`dcnr.orchestrator.homes`). A lost or repeated message does no harm, because the next report follows from the disk again.
@@ -9,15 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.base.sizes import mb
 from dcnr.errors import DISK_LIMIT
 from dcnr.ids import SHARED, PeerId, SessionId, Sha256, is_temporary, shared
-from dcnr.machine import Effect, Evict, HomeScanned, Instant, ScanHome
 from dcnr.pnode.data_parallel.sessions import ContributorSessions
 from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.weight_cache import WeightCache
 from dcnr.protocol import messages as m
-from dcnr.system.sizes import mb
+from dcnr.protocol.machine import Effect, Evict, HomeScanned, Instant, ScanHome
 
 
 class HomeCollector:

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from dcnr.ids import VNodeId
-from dcnr.machine import Handle
 from dcnr.pnode import tasks
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Handle
 
 CONTROL, BACKWARD, FORWARD = 0, 1, 2
 """Job priorities: state handling and optimizer steps first, then backward before forward (as in 1F1B); ties by (step, microbatch)."""

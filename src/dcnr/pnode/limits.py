@@ -1,6 +1,6 @@
 """A volunteer's limits, and the policy that follows from them: when the PNode rests, and how much processor time it may use.
 
-The limits decide when the PNode computes, never what. :mod:`dcnr.roles.limiter` measures the machine and carries out the decisions.
+The limits decide when the PNode computes, never what. :mod:`dcnr.pnode.process.limiter` measures the machine and carries out the decisions.
 """
 
 from __future__ import annotations

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.community.membership.rng import SeededRandom
 from dcnr.ids import Incarnation, PeerId
-from dcnr.machine import Dial, Effect, Emit, Instant, LinkDown, LinkUp
-from dcnr.membership.rng import SeededRandom
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Dial, Effect, Emit, Instant, LinkDown, LinkUp
 
 _REASONS_MOST = 8
 """Most reasons that are logged while an orchestrator cannot be joined. Some contain numbers that change."""

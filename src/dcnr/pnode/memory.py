@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable
 from typing import Protocol
 
-from dcnr.machine import Instant
 from dcnr.model.memory_budget import Budget, Demand, Priority, budget
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Instant
 
 _UNLIMITED_BYTES = 1 << 62
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.pnode.activity import Activity
 
 _PAUSE_PER_TRAINING = 3.0

@@ -5,11 +5,35 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.community.membership.community import COMMUNITY, Community, remembered
+from dcnr.community.membership.gossip import Gossip, Presence
+from dcnr.community.membership.identity import sign
+from dcnr.community.trust.readers import Reader, documents_privacy, may_read
 from dcnr.errors import DCNRError
-from dcnr.flow import Flows
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256, is_sha256
-from dcnr.machine import (
+from dcnr.model.memory_budget import Priority
+from dcnr.pnode.activity import ADVICE, Activity
+from dcnr.pnode.authority import Authority
+from dcnr.pnode.compute_queue import ComputeQueue
+from dcnr.pnode.continuation import Continuation
+from dcnr.pnode.data_parallel.group import MachineGroup
+from dcnr.pnode.data_parallel.local_step import SumSigner
+from dcnr.pnode.data_parallel.sessions import ContributorSessions
+from dcnr.pnode.data_parallel.worker_process import INT8_WORKER, ModelProcessManager
+from dcnr.pnode.fence import FENCE, Fence
+from dcnr.pnode.handover import Handover
+from dcnr.pnode.home import HomeCollector
+from dcnr.pnode.hosting.tickets import Hosts
+from dcnr.pnode.inference.replicas import LocalReplicas
+from dcnr.pnode.jobs import Ids
+from dcnr.pnode.links import LinkManager
+from dcnr.pnode.memory import PNodeMemory
+from dcnr.pnode.pipeline.inputs import answer_to
+from dcnr.pnode.tasks import handles_of
+from dcnr.pnode.weight_cache import WeightCache
+from dcnr.protocol import messages as m
+from dcnr.protocol.machine import (
     AddressesChanged,
     CachesResized,
     Computed,
@@ -47,32 +71,8 @@ from dcnr.machine import (
     WeightsReserved,
     WorkerActive,
 )
-from dcnr.membership.community import COMMUNITY, Community, remembered
-from dcnr.membership.gossip import Gossip, Presence
-from dcnr.membership.identity import sign
-from dcnr.model.memory_budget import Priority
-from dcnr.pnode.activity import ADVICE, Activity
-from dcnr.pnode.authority import Authority
-from dcnr.pnode.compute_queue import ComputeQueue
-from dcnr.pnode.continuation import Continuation
-from dcnr.pnode.data_parallel.group import MachineGroup
-from dcnr.pnode.data_parallel.local_step import SumSigner
-from dcnr.pnode.data_parallel.sessions import ContributorSessions
-from dcnr.pnode.data_parallel.worker_process import INT8_WORKER, ModelProcessManager
-from dcnr.pnode.fence import FENCE, Fence
-from dcnr.pnode.handover import Handover
-from dcnr.pnode.home import HomeCollector
-from dcnr.pnode.hosting.tickets import Hosts
-from dcnr.pnode.inference.replicas import LocalReplicas
-from dcnr.pnode.jobs import Ids
-from dcnr.pnode.links import LinkManager
-from dcnr.pnode.memory import PNodeMemory
-from dcnr.pnode.pipeline.inputs import answer_to
-from dcnr.pnode.tasks import handles_of
-from dcnr.pnode.weight_cache import WeightCache
-from dcnr.protocol import messages as m
+from dcnr.protocol.machine.flow import Flows
 from dcnr.protocol.messages import FrameStatus
-from dcnr.trust.readers import Reader, documents_privacy, may_read
 
 INT8_WITHDRAWN = "int8_withdrawn"
 """Kind of the event after which the PNode must no longer announce that it trains on int8 weights."""
@@ -95,7 +95,7 @@ _FROM_ORCHESTRATORS = (
 
 
 class PNodeMachine:
-    """The state machine (:mod:`dcnr.machine`) of one PNode.
+    """The state machine (:mod:`dcnr.protocol.machine`) of one PNode.
 
     ``fence`` and ``continuation`` are the contents of these files in the home. ``bootstrap`` are addresses of orchestrators.
     """

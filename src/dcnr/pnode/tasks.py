@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from dcnr.community.trust.bounds import TensorMeasure
 from dcnr.ids import Sha256, VNodeId
-from dcnr.machine import Handle, TensorRef
 from dcnr.model.network import Network, Segment
+from dcnr.model.recipe.recipe import Recipe
+from dcnr.protocol.machine import Handle, TensorRef
 from dcnr.protocol.messages import Deviation, MetricValue
-from dcnr.training.recipe import Recipe
-from dcnr.trust.bounds import TensorMeasure
 
 States = tuple[tuple[VNodeId, Handle], ...]
 

@@ -1,6 +1,6 @@
 """Brings the weights of releases into this PNode's cache before they are read, and says which cached objects are in use.
 
-A download of weights is held back here while its pieces come from other PNodes, as an orchestrator orders (:mod:`dcnr.protocol.passing`).
+A download of weights is held back here while its pieces come from other PNodes, as an orchestrator orders (:mod:`dcnr.protocol.messages.passing`).
 Then it goes on, and finds its object in the home. If that is not possible (an older orchestrator, a checkpoint that is no release, a
 damaged file), it goes on too, and gets the whole object from the data service. An object that all its users read
 through a packed file is not needed while that file exists.
@@ -12,9 +12,12 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.ids import PeerId, SessionId, Sha256
-from dcnr.machine import (
+from dcnr.model.packed_base import PackedBase
+from dcnr.pnode.jobs import Ids
+from dcnr.protocol import messages as m
+from dcnr.protocol.machine import (
     Download,
     Effect,
     GetPiece,
@@ -30,9 +33,6 @@ from dcnr.machine import (
     TransferFailed,
     WeightsReserved,
 )
-from dcnr.model.packed_base import PackedBase
-from dcnr.pnode.jobs import Ids
-from dcnr.protocol import messages as m
 
 Use = tuple[Sha256, PackedBase | None]
 """An object that some work needs, with the packed file that this work maps."""

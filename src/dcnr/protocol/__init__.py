@@ -1,1 +1,7 @@
-"""The wire protocol: the messages between peers, one file per topic. :mod:`dcnr.protocol.messages` is their common namespace."""
+"""What peers send and store, and the interface of the state machines that decide. Nothing here does I/O.
+
+- ``session``: a training session's record, write-ahead log, checkpoints and events; releases and leases.
+- ``messages``: the messages between peers, as dataclasses.
+- ``machine``: state machines, their events and effects, and flows.
+- ``ranges``: sets of microbatches as ranges.
+"""

@@ -2,10 +2,10 @@
 
 import numpy as np
 
-from dcnr.kernels.arithmetic import total
-from dcnr.kernels.binding import kernel
-from dcnr.kernels.language import F32, Variable, constant, loop
-from dcnr.kernels.matrix import Matrix, read_rows
+from dcnr.compute.kernels.arithmetic import total
+from dcnr.compute.kernels.binding import kernel
+from dcnr.compute.kernels.language import F32, Variable, constant, loop
+from dcnr.compute.kernels.matrix import Matrix, read_rows
 from dcnr.model.weight_formats import GROUP, PANEL
 
 

@@ -1,6 +1,6 @@
 """The family of a node type with state per sequence."""
 
-from dcnr.inference.compiler import KernelFamily
+from dcnr.compute.inference.compiler import KernelFamily
 
 
 def _running_sum(compiler, info, inputs, y):

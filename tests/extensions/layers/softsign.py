@@ -1,9 +1,9 @@
 """The kernel family of a stateless node type, as it would stand in ``inference/layers/``, with its kernel of ``kernels/``."""
 
-from dcnr.inference.compiler import KernelFamily
-from dcnr.kernels.arithmetic import at_least
-from dcnr.kernels.binding import kernel
-from dcnr.kernels.language import loop
+from dcnr.compute.inference.compiler import KernelFamily
+from dcnr.compute.kernels.arithmetic import at_least
+from dcnr.compute.kernels.binding import kernel
+from dcnr.compute.kernels.language import loop
 
 
 @kernel(units="rows", cost=lambda sizes: 20 * sizes["width"], x="f32[rows, width]", y="out f32[rows, width]")

@@ -14,10 +14,10 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any
 
-from dcnr.compute.environment import prepare
-from dcnr.installation import has_torch
-from dcnr.roles.child import json_lines
-from dcnr.roles.compute_child import started
+from dcnr.base.installation import has_torch
+from dcnr.compute.training.environment import prepare
+from dcnr.runtime.process.child import json_lines
+from dcnr.runtime.process.compute_child import started
 
 _MEMORY_SHARE = 0.5
 """Share of the available memory that is tested; the rest is left to the machine's owner."""
@@ -82,12 +82,12 @@ def examine(seconds: float, cores: int, memory_bytes: int) -> StressResult:
 
 def _native_kernels() -> dict[str, str]:
     """Returns the digests of the known-answer tests of serving and training, which are what a machine without torch computes."""
-    from dcnr.inference import serving_class
-    from dcnr.inference.compiler import Backend
-    from dcnr.kernels.target import find_target
+    from dcnr.compute.inference import serving_class
+    from dcnr.compute.inference.compiler import Backend
+    from dcnr.compute.kernels.target import find_target
+    from dcnr.compute.qlora.engine import KernelEngine
+    from dcnr.compute.qlora.known_answer import known_answer
     from dcnr.model.weight_formats import DEFAULT_FORMAT
-    from dcnr.qlora.engine import KernelEngine
-    from dcnr.qlora.known_answer import known_answer
 
     backend = Backend(target=find_target())
     return {
@@ -101,7 +101,7 @@ def main() -> Iterator[dict[str, Any]]:
     seconds, memory_bytes = float(sys.argv[1]), int(sys.argv[2])
     if has_torch():
         prepare(1, portable=False)
-        from dcnr.compute.numeric_class import kernels
+        from dcnr.compute.training.numeric_class import kernels
     else:
         kernels = _native_kernels
     import numpy as np

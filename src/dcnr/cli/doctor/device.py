@@ -7,11 +7,11 @@ from dataclasses import asdict
 from importlib.metadata import version
 from typing import Any
 
+from dcnr.base.installation import has_torch, torch_command
 from dcnr.cli.doctor.numeric import cpu
 from dcnr.cli.doctor.nvidia import build_advice, find_card
 from dcnr.errors import UsageError
-from dcnr.installation import has_torch, torch_command
-from dcnr.roles import gpu
+from dcnr.pnode.process import gpu
 
 
 def device_report(device: str) -> dict[str, Any]:

@@ -14,19 +14,19 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dcnr.base.installation import TORCH, has_torch, pip_command, torch_command
+from dcnr.base.limits import LIMITS, TORCH_CPU_INDEX
+from dcnr.base.platform import files, machine
+from dcnr.base.platform.shell import quote
 from dcnr.cli.connection import find_network, open_client, running_networks
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, print_json, printable, say, size
-from dcnr.config import LIMITS, TORCH_CPU_INDEX
 from dcnr.errors import ComputeError, DCNRError, StoreError, UsageError
-from dcnr.installation import TORCH, has_torch, pip_command, torch_command
 from dcnr.model.weight_formats import DEFAULT_FORMAT
-from dcnr.platform import files, machine
-from dcnr.platform.shell import quote
-from dcnr.roles.pnode_options import REACHABILITY
-from dcnr.roles.state import state_folder
-from dcnr.system.home_lock import user_of
-from dcnr.system.ports import is_free
+from dcnr.pnode.process.options import REACHABILITY
+from dcnr.runtime.home.home_lock import user_of
+from dcnr.runtime.home.ports import is_free
+from dcnr.runtime.process.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import NodeInfo
@@ -67,7 +67,7 @@ def check_torch() -> Check:
 
 def check_kernels() -> Check:
     """Compile the inference kernels and run their known-answer test, as a serving process does."""
-    from dcnr.roles.serving import FALLBACK, chosen_backend
+    from dcnr.pnode.process.serving import FALLBACK, chosen_backend
 
     try:
         backend = chosen_backend(DEFAULT_FORMAT.name, 1)
@@ -83,7 +83,7 @@ def check_kernels() -> Check:
 
 def check_int8_training() -> Check:
     """Compile the training kernels and run their known-answer test, as a PNode does before it trains on int8 weights."""
-    from dcnr.roles.int8_training import chosen_engines
+    from dcnr.pnode.process.int8_training import chosen_engines
 
     try:
         chosen_engines(1)()
@@ -168,8 +168,8 @@ def check_system(home: Path | None) -> Iterator[Check]:
 def check_machine() -> Check:
     import psutil
 
-    from dcnr.platform.available_memory import available_bytes
-    from dcnr.platform.cores import usable_cores
+    from dcnr.base.platform.available_memory import available_bytes
+    from dcnr.base.platform.cores import usable_cores
 
     total, available = psutil.virtual_memory().total, available_bytes()
     few = available < 2 * LIMITS.pnode_overhead_bytes
@@ -182,7 +182,7 @@ def check_store(url: str) -> Check:
     """Test a store as an orchestrator does at its start, races included, but create none."""
     import asyncio
 
-    from dcnr.store.opening import examine_store
+    from dcnr.runtime.store.opening import examine_store
 
     try:
         store, created = asyncio.run(examine_store(url, os.environ))
@@ -195,7 +195,7 @@ def check_store(url: str) -> Check:
 
 def check_network(given: str | None) -> Iterator[Check]:
     """Checks the network's response, clock and PNode pairs. Yields nothing if no network is given, running or joined."""
-    from dcnr.system import clock
+    from dcnr.runtime.home import clock
 
     try:
         address = find_network(given)
@@ -247,7 +247,7 @@ def check_gpu(home: Path | None = None) -> Iterator[Check]:
     """Reports the newest state of each PNode's GPU, and an NVIDIA GPU that torch's build cannot use."""
     from dcnr.cli.doctor.device import advice
     from dcnr.cli.doctor.nvidia import build_advice, find_card
-    from dcnr.roles import gpu
+    from dcnr.pnode.process import gpu
 
     reports = list(filter(None, map(gpu.GpuReport.load, _homes(home))))
     for report in reports:
@@ -267,8 +267,8 @@ def check_gpu(home: Path | None = None) -> Iterator[Check]:
 def check_gpu_serving() -> Iterator[Check]:
     """Says what a machine with a GPU needs to serve on it."""
     from dcnr.cli.doctor.present_gpu import present_gpu
-    from dcnr.gpu_serving.installation import FOLDER_VARIABLE
-    from dcnr.roles.serving_gpu import has_llama_cpp, install_advice
+    from dcnr.compute.llama_cpp.installation import FOLDER_VARIABLE
+    from dcnr.pnode.process.serving_gpu import has_llama_cpp, install_advice
 
     name = printable(present_gpu()) or ("a GPU" if os.environ.get(FOLDER_VARIABLE) and not has_llama_cpp() else "")
     if not name:
@@ -287,7 +287,7 @@ def check_gpu_serving() -> Iterator[Check]:
 
 def check_reachability(given: Path | None = None) -> Iterator[Check]:
     """Reports how peers reach each PNode on this machine, as recorded in its home folder."""
-    from dcnr.membership.reachability import UNREACHABLE
+    from dcnr.community.membership.reachability import UNREACHABLE
 
     for home in _homes(given):
         try:
@@ -304,7 +304,7 @@ def check_reachability(given: Path | None = None) -> Iterator[Check]:
 
 def check_routes(nodes: Sequence[NodeInfo]) -> Iterator[Check]:
     """Reports the PNodes that clients cannot reach, which these may not notice themselves."""
-    from dcnr.membership.names import name_of
+    from dcnr.community.membership.names import name_of
 
     for info in nodes:
         if info.route_problem:
@@ -332,9 +332,9 @@ def check_pairs(nodes: Sequence[NodeInfo]) -> Iterator[Check]:
 
 
 def check_computing(minutes: float) -> Check:
+    from dcnr.base.platform.available_memory import available_bytes
+    from dcnr.base.platform.cores import usable_cores
     from dcnr.cli.doctor.computing import examine
-    from dcnr.platform.available_memory import available_bytes
-    from dcnr.platform.cores import usable_cores
 
     report = examine(60 * minutes, usable_cores(), available_bytes())
     compared = f"{report.results:,} results and {size(report.memory_bytes)} of memory"
@@ -393,7 +393,7 @@ def _numeric(against: Path | None, json: bool) -> None:
 
 def _device(device: str, json: bool) -> None:
     from dcnr.cli.doctor.device import device_report
-    from dcnr.runtime.devices import check_device
+    from dcnr.runtime.local.devices import check_device
 
     report = device_report(check_device(device))
     if json:

@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from dcnr.compute.environment import prepare, variables
+from dcnr.compute.training.environment import prepare, variables
 from dcnr.errors import UsageError
-from dcnr.roles.child import json_lines
-from dcnr.roles.compute_child import started
+from dcnr.runtime.process.child import json_lines
+from dcnr.runtime.process.compute_child import started
 
 _CPU_KEYS = ("vendor_id", "cpu family", "model", "model name")
 
@@ -68,7 +68,7 @@ def cpu() -> dict[str, str]:
 @json_lines
 def main() -> Iterator[dict[str, Any]]:
     prepare(1, portable=True)
-    from dcnr.compute import numeric_class
+    from dcnr.compute.training import numeric_class
 
     name, facts, _ = numeric_class.measure(1, portable=True)
     yield {"cpu": cpu(), "numeric_class": name, "class_facts": facts, "kernels": numeric_class.kernels()}

@@ -8,7 +8,7 @@ import subprocess
 from contextlib import suppress
 from dataclasses import dataclass
 
-from dcnr.installation import TORCH, pip_command
+from dcnr.base.installation import TORCH, pip_command
 
 _INDEX = "https://download.pytorch.org/whl/cu132"
 """The index of the tested torch's default CUDA build. No other build of it supports older cards or drivers."""

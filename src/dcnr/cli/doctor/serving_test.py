@@ -9,21 +9,21 @@ from typing import Any, Final
 
 import numpy as np
 
+from dcnr.base.platform.cores import physical_cores
+from dcnr.cli.planning.recommended import unquantized
+from dcnr.compute.inference.calibration import StepTimes, time_steps
+from dcnr.compute.inference.model_runner import load
+from dcnr.compute.llama_cpp.admission import LEAST_SPEEDUP, GpuModel, question_s
+from dcnr.compute.llama_cpp.comparison import TOLERANCE
+from dcnr.compute.llama_cpp.gguf_cache import model_file
+from dcnr.compute.llama_cpp.process import GpuProcess
 from dcnr.errors import ComputeError
-from dcnr.gpu_serving.admission import LEAST_SPEEDUP, GpuModel, question_s
-from dcnr.gpu_serving.comparison import TOLERANCE
-from dcnr.gpu_serving.gguf_cache import model_file
-from dcnr.gpu_serving.process import GpuProcess
 from dcnr.ids import VNodeId
-from dcnr.inference.calibration import StepTimes, time_steps
-from dcnr.inference.model_runner import load
 from dcnr.model import state_format
 from dcnr.model.lora import INT8
 from dcnr.model.network import Network
-from dcnr.planning.recommended import unquantized
-from dcnr.platform.cores import physical_cores
-from dcnr.roles.serving import serving_backend
-from dcnr.roles.serving_gpu import find_serving_gpu, has_llama_cpp, install_advice
+from dcnr.pnode.process.serving import serving_backend
+from dcnr.pnode.process.serving_gpu import find_serving_gpu, has_llama_cpp, install_advice
 
 _CONTEXT: Final = 512
 _CONFIG: Final = {

@@ -10,16 +10,16 @@ import asyncio
 import os
 from pathlib import Path
 
+from dcnr.base.platform.durable import replacing
 from dcnr.cli.identity import open_identity
 from dcnr.errors import Refused, UsageError
-from dcnr.platform.durable import replacing
-from dcnr.roles.joining import has_charter, stored_community
-from dcnr.roles.state import state_folder
-from dcnr.runtime.keys import PrivateKey
-from dcnr.session import leases
-from dcnr.store.mirror.layout import HANDOVER, LASTING
-from dcnr.store.mirror.objects import first, listed, read
-from dcnr.store.opening import examine_store, open_store
+from dcnr.protocol.session import leases
+from dcnr.runtime.driver.keys import PrivateKey
+from dcnr.runtime.process.joining import has_charter, stored_community
+from dcnr.runtime.process.state import state_folder
+from dcnr.runtime.store.opening import examine_store, open_store
+from dcnr.runtime.store.replication.layout import HANDOVER, LASTING
+from dcnr.runtime.store.replication.objects import first, listed, read
 
 _SEED_BYTES = 32
 

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.platform import files
+from dcnr.base.platform.durable import open_file
 from dcnr.cli.connection import open_client
 from dcnr.cli.documents_encoder import ENCODER_FACTS
 from dcnr.cli.domain import AcceptTermsOption, AcmeDirectoryOption, DomainOption
@@ -25,11 +27,9 @@ from dcnr.cli.gpu import restart_advice
 from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.show.output import printable, say, warn
 from dcnr.errors import AddressInUse, DCNRError, Refused, Unavailable, UsageError
-from dcnr.platform import files
-from dcnr.platform.durable import open_file
-from dcnr.roles.state import joined_home, state_folder
-from dcnr.system.home_lock import lock_home, user_of
-from dcnr.system.ports import is_borrowed, is_free
+from dcnr.runtime.home.home_lock import lock_home, user_of
+from dcnr.runtime.home.ports import is_borrowed, is_free
+from dcnr.runtime.process.state import joined_home, state_folder
 
 if TYPE_CHECKING:
     from dcnr.cli.founding.restoring import Restore
@@ -199,7 +199,7 @@ def _restore(restore: Restore, given: dict[str, str], accept_terms: bool) -> Non
 
     from dcnr.cli.founding.restoring import answers_in
     from dcnr.cli.show.progress import progress_bar
-    from dcnr.roles.backup import verify
+    from dcnr.orchestrator.process.backup import verify
 
     if others := [option for option in given if option not in ("name", *_PLACE_OPTIONS)]:
         raise UsageError(f"{spelled(others[0])} is for a new community: leave it out with --restore")
@@ -278,7 +278,7 @@ def _locked() -> Iterator[None]:
 def _check_unused() -> None:
     """Raises :class:`Refused` if a founding would replace or hide anything of this user, and :class:`AddressInUse`."""
     from dcnr.cli.service.definition import installed
-    from dcnr.trust.store_keys import charter_key
+    from dcnr.community.trust.store_keys import charter_key
 
     own, local = state_folder() / "orchestrator", state_folder() / "up"
     for home, sign in ((own, own / "store"), (own, own / "boot"), (local, local / "store" / charter_key(1))):
@@ -355,8 +355,8 @@ def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
 
 def _check_not_joined(record: Record) -> None:
     """Raises :class:`Refused` if this machine's PNode belongs to another community than the one that is being founded."""
-    from dcnr.system.charter_drafts import read_files
-    from dcnr.system.home import community_of
+    from dcnr.cli.charter_drafts import read_files
+    from dcnr.runtime.home.home import community_of
 
     own = read_files([charter_file()]).charters.community if "charter" in record.done else ""
     joined = community_of(joined_home())

@@ -7,7 +7,7 @@ import sys
 from dcnr.cli.doctor.present_gpu import present_gpu
 from dcnr.cli.founding.questions import Interview, parse_yes
 from dcnr.cli.show.output import warn
-from dcnr.roles.serving_gpu import has_llama_cpp, install_advice
+from dcnr.pnode.process.serving_gpu import has_llama_cpp, install_advice
 
 
 def choose_gpu(interview: Interview, compute: bool) -> bool:

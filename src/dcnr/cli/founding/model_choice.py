@@ -10,24 +10,24 @@ from pathlib import Path
 
 import psutil
 
+from dcnr.base.platform.available_memory import available_bytes
+from dcnr.base.platform.cores import physical_cores
 from dcnr.cli.founding.questions import Interview, parse_cores, parse_memory
+from dcnr.cli.planning import proposal
+from dcnr.cli.planning.recommended import FOR_COMMUNITIES, unquantized
 from dcnr.cli.show.output import duration, print_understood, size, warn
+from dcnr.compute.formats import hub, read_definition
+from dcnr.compute.formats.gguf.sources import GgufSource
+from dcnr.compute.formats.small_files import read_licence
+from dcnr.compute.formats.sources import locate, resolved
+from dcnr.compute.formats.weight_files import stored_tensors
 from dcnr.errors import DCNRError, UsageError
-from dcnr.huggingface import hub, read_definition
-from dcnr.huggingface.gguf.sources import GgufSource
-from dcnr.huggingface.small_files import read_licence
-from dcnr.huggingface.sources import locate, resolved
-from dcnr.huggingface.weight_files import stored_tensors
 from dcnr.model.analysis import analyse
 from dcnr.model.memory_budget import memory_option
 from dcnr.model.network import Network
 from dcnr.orchestrator.placement.problem import Candidate
-from dcnr.planning import proposal
-from dcnr.planning.recommended import FOR_COMMUNITIES, unquantized
-from dcnr.platform.available_memory import available_bytes
-from dcnr.platform.cores import physical_cores
-from dcnr.roles.kernel_speed import measure_gflops
-from dcnr.roles.state import state_folder
+from dcnr.pnode.process.kernel_speed import measure_gflops
+from dcnr.runtime.process.state import state_folder
 
 _HOME_MBIT_PER_S = 50
 """Download speed that is assumed for a home."""
@@ -147,7 +147,7 @@ def _look_up(name: str) -> _Model:
     """Reads the description of a model. Raises :class:`~dcnr.errors.DCNRError` if it is missing or not supported."""
     found = resolved(locate(name))
     if isinstance(found, GgufSource):
-        from dcnr.huggingface.gguf.importing import read_gguf
+        from dcnr.compute.formats.gguf.importing import read_gguf
 
         gguf = read_gguf(found)
         return _Model(network=gguf.network, size_bytes=gguf.size_bytes, licence=gguf.licence, on_hub=found.on_hub)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from dcnr.cli import domain as https
 from dcnr.cli.founding import questions
 from dcnr.cli.gateway import open_keys
-from dcnr.system.ports import is_free
+from dcnr.runtime.home.ports import is_free
 
 _HTTP_PORTS = range(8000, 8100)
 

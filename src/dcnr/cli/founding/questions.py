@@ -9,10 +9,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
+from dcnr.base.sizes import UNITS, parse_size
 from dcnr.cli.flags import spelled
 from dcnr.cli.show.output import warn
 from dcnr.errors import DCNRError, UsageError
-from dcnr.system.sizes import UNITS, parse_size
 
 NONE = "none"
 _CORES_MOST = 256
@@ -67,7 +67,7 @@ def parse_place(text: str) -> str:
 
 
 def parse_community_name(text: str) -> str:
-    from dcnr.trust.charter import NAME_BYTES, NAME_CHARACTERS
+    from dcnr.community.trust.charter import NAME_BYTES, NAME_CHARACTERS
 
     name = " ".join(text.split())
     if not name:
@@ -80,7 +80,7 @@ def parse_community_name(text: str) -> str:
 
 
 def parse_person_name(text: str) -> str:
-    from dcnr.people.directory import Directory, key_sha256
+    from dcnr.community.people.directory import Directory, key_sha256
 
     entry = Directory().add(text, key_sha256(""), 0.0)
     assert entry is not None

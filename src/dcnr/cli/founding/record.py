@@ -6,9 +6,9 @@ import json
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from dcnr.json_documents import parsing
-from dcnr.platform.durable import read_file, replace_durably
-from dcnr.roles.state import state_folder
+from dcnr.base.json_documents import parsing
+from dcnr.base.platform.durable import read_file, replace_durably
+from dcnr.runtime.process.state import state_folder
 
 ORCHESTRATOR_PORT = 50050
 RESTORED = "restore"

@@ -12,33 +12,33 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from dcnr.base.platform.durable import remove, sync_folder
+from dcnr.base.platform.shell import quote
 from dcnr.cli import takeover_files
 from dcnr.cli.backup import completeness
+from dcnr.cli.charter_drafts import countersigned, read_files
 from dcnr.cli.founding import questions
 from dcnr.cli.founding.record import RESTORED, Record, charter_file, folder
 from dcnr.cli.identity import open_identity, own_key
 from dcnr.cli.show.output import printable, say, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.cli.show.standbys import ADVISED, advise_on_replaced
+from dcnr.community.membership.identity import peer_of
+from dcnr.community.membership.reachability import has_domain
 from dcnr.errors import DCNRError, Refused, Unavailable, UsageError
-from dcnr.membership.identity import peer_of
-from dcnr.membership.reachability import has_domain
-from dcnr.platform.durable import remove, sync_folder
-from dcnr.platform.shell import quote
-from dcnr.roles.backup import Verified
-from dcnr.roles.joining import known_charters
-from dcnr.roles.state import client_key, joined_home
-from dcnr.roles.succession import gateway_urls
-from dcnr.roles.web import plain_url
-from dcnr.runtime.keys import copy_key
-from dcnr.store.backup.copying import unpack
-from dcnr.store.mirror.continuing import lineage_of
-from dcnr.store.standby.takeover import prepare
-from dcnr.system.charter_drafts import countersigned, read_files
-from dcnr.system.home import community_of
+from dcnr.gateway.web_server import plain_url
+from dcnr.orchestrator.process.backup import Verified
+from dcnr.orchestrator.process.succession import gateway_urls
+from dcnr.runtime.driver.keys import copy_key
+from dcnr.runtime.home.home import community_of
+from dcnr.runtime.process.joining import known_charters
+from dcnr.runtime.process.state import client_key, joined_home
+from dcnr.runtime.store.backup.copying import unpack
+from dcnr.runtime.store.mirror.continuing import lineage_of
+from dcnr.runtime.store.standby.takeover import prepare
 
 if TYPE_CHECKING:
-    from dcnr.system.charter_files import Draft
+    from dcnr.runtime.home.charter_files import Draft
 
 _SIGNED_HERE = "signed_here"
 """The answer in the record which says that the takeover was signed with ``--key``."""
@@ -120,7 +120,7 @@ class Restore:
             with progress_bar() as progress:
                 store = await unpack(backup.archive, backup.description, staged, progress)
                 if backup.description.omitted:
-                    from dcnr.roles.hub_weights import download
+                    from dcnr.orchestrator.process.hub_weights import download
 
                     async for problem in download(store, backup.description, progress):
                         if not self.incomplete:

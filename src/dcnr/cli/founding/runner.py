@@ -14,6 +14,8 @@ from typing import Any
 
 import typer
 
+from dcnr.base.platform import allocator
+from dcnr.base.platform.shell import quote
 from dcnr.cli.connection import START_CHECK_S, START_MOST_S, open_client
 from dcnr.cli.founding.record import ORCHESTRATOR_PORT, Record, charter_file
 from dcnr.cli.options import ORCHESTRATOR
@@ -21,8 +23,6 @@ from dcnr.cli.service.definition import installed
 from dcnr.cli.service.lifecycle import MANAGERS
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unavailable
-from dcnr.platform import allocator
-from dcnr.platform.shell import quote
 
 
 class StepRunner:

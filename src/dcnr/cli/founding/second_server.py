@@ -6,6 +6,8 @@ import asyncio
 import re
 from typing import Any
 
+from dcnr.base.platform.durable import replace_durably
+from dcnr.base.platform.shell import quote
 from dcnr.cli import domain as https
 from dcnr.cli.founding import bucket
 from dcnr.cli.founding.place import ask_place
@@ -16,10 +18,8 @@ from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.show.output import say
 from dcnr.cli.show.standbys import ADVISED
 from dcnr.errors import Refused, UsageError
-from dcnr.platform.durable import replace_durably
-from dcnr.platform.shell import quote
-from dcnr.roles.state import state_folder
-from dcnr.system.charter_files import to_file
+from dcnr.runtime.home.charter_files import to_file
+from dcnr.runtime.process.state import state_folder
 
 _LAN_PORT = 8000
 """The port of a second server's pages in a local network. Links name it before that server could choose a free one."""

@@ -9,10 +9,10 @@ from dcnr.cli.founding.questions import Interview
 from dcnr.cli.founding.record import Record
 from dcnr.cli.founding.runner import StepRunner, await_orchestrator, running_services
 from dcnr.cli.options import ORCHESTRATOR
-from dcnr.roles.joining import is_member
-from dcnr.roles.state import joined_home
-from dcnr.roles.web import reachable_url
-from dcnr.system.ports import is_free
+from dcnr.gateway.web_server import reachable_url
+from dcnr.runtime.home.ports import is_free
+from dcnr.runtime.process.joining import is_member
+from dcnr.runtime.process.state import joined_home
 
 
 def lacking(record: Record) -> list[str]:

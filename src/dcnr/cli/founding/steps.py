@@ -9,6 +9,9 @@ from typing import Any
 
 import typer
 
+from dcnr.base.platform import allocator, files
+from dcnr.base.platform.shell import quote
+from dcnr.cli.charter_drafts import read_files
 from dcnr.cli.connection import open_client
 from dcnr.cli.founding import bucket, second_server
 from dcnr.cli.founding.questions import NONE
@@ -20,16 +23,13 @@ from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.show.invitations import print_qr_code
 from dcnr.cli.show.output import EXIT_FAILURE, say, warn
 from dcnr.cli.trust import DAYS_MOST, Operator
+from dcnr.community.membership.identity import peer_of
+from dcnr.community.membership.invite import invite_id, parse_invite
+from dcnr.community.trust.expiry import VALID_DAYS
+from dcnr.compute.formats.sources import local_gguf, means_gguf
 from dcnr.errors import DCNRError
-from dcnr.huggingface.sources import local_gguf, means_gguf
-from dcnr.membership.identity import peer_of
-from dcnr.membership.invite import invite_id, parse_invite
-from dcnr.platform import allocator, files
-from dcnr.platform.shell import quote
-from dcnr.roles import governor_key
-from dcnr.roles.web import plain_url, reachable_url
-from dcnr.system.charter_drafts import read_files
-from dcnr.trust.expiry import VALID_DAYS
+from dcnr.gateway.web_server import plain_url, reachable_url
+from dcnr.orchestrator.process import governor_key
 
 _ADVICE = f"""
 The model answers while a machine that runs it is plugged in, with its lid open.

@@ -1,4 +1,4 @@
-"""Fork server: imports the code of orchestrators or PNodes once, and forks itself for each new process (:mod:`dcnr.runtime.forks`).
+"""Fork server: imports the code of orchestrators or PNodes once, and forks itself for each new process (:mod:`dcnr.runtime.local.forks`).
 
 Started as ``python -m dcnr.cli.processes.fork_server orchestrator|pnode|portable-pnode``. Requests arrive on standard input, a socket. When
 that is closed, the server exits, but not before it has loaded its code. It never has a second thread or a gRPC channel, because neither
@@ -14,41 +14,41 @@ import os
 import sys
 import threading
 
+from dcnr.base.installation import has_torch
+from dcnr.base.platform.children import command
+from dcnr.base.platform.forks import serve
 from dcnr.cli.main import exit_without_finalizing, parser
-from dcnr.compute.environment import measure_kernels, prepare, variables
+from dcnr.compute.training.environment import measure_kernels, prepare, variables
 from dcnr.errors import DCNRError
-from dcnr.installation import has_torch
-from dcnr.platform.children import command
-from dcnr.platform.forks import serve
-from dcnr.runtime.forks import FORK_SERVERS, ORCHESTRATOR, PORTABLE_PNODE
+from dcnr.runtime.local.forks import FORK_SERVERS, ORCHESTRATOR, PORTABLE_PNODE
 
 _EVERY_ROLE = (
-    "dcnr.transport.grpc.reach",
-    "dcnr.transport.grpc.server",
-    "dcnr.transport.port_mapping",
-    "dcnr.system.logs",
-    "dcnr.roles.joining",
-    "dcnr.runtime.driver",
+    "dcnr.runtime.transport.grpc.reach",
+    "dcnr.runtime.transport.grpc.server",
+    "dcnr.runtime.transport.port_mapping",
+    "dcnr.runtime.home.logs",
+    "dcnr.runtime.process.joining",
+    "dcnr.runtime.driver.driver",
 )
 _ORCHESTRATOR = (
-    "dcnr.data.remote.tables",
-    "dcnr.workers.numpy_sampler",
-    "dcnr.store.folder",
-    "dcnr.store.opening",
-    "dcnr.dataservice.service",
+    "dcnr.compute.datasets.remote.tables",
+    "dcnr.orchestrator.process.numpy_sampler",
+    "dcnr.runtime.store.folder",
+    "dcnr.runtime.store.opening",
+    "dcnr.runtime.data_service.service",
     "dcnr.orchestrator.orchestrator",
     "dcnr.orchestrator.placement.search",
-    "dcnr.roles.orchestrator",
-    "dcnr.roles.orchestrator_process",
+    "dcnr.orchestrator.process.main",
+    "dcnr.orchestrator.process.primary",
 )
 _PNODE = (
-    "dcnr.transport.grpc.data_client",
-    "dcnr.workers.executor",
-    "dcnr.dataservice.snapshot_store",
+    "dcnr.runtime.transport.grpc.data_client",
+    "dcnr.pnode.workers.executor",
+    "dcnr.runtime.data_service.snapshot_store",
     "dcnr.pnode.pnode",
-    "dcnr.workers.data_parallel.executor",
-    "dcnr.roles.pnode",
-    "dcnr.roles.pnode_process",
+    "dcnr.pnode.workers.data_parallel.executor",
+    "dcnr.pnode.process.main",
+    "dcnr.pnode.process.wiring",
 )
 
 
@@ -98,12 +98,12 @@ def load_pnode(*, portable: bool) -> None:
     Raises :class:`DCNRError` if torch cannot be loaded so."""
     if has_torch():
         prepare(1, portable=portable)  # Before anything that imports numpy.
-        _load(*_EVERY_ROLE, *_PNODE, "dcnr.compute.segment_program", "dcnr.compute.torch_arithmetic")
+        _load(*_EVERY_ROLE, *_PNODE, "dcnr.compute.training.segment_program", "dcnr.compute.training.torch_arithmetic")
         measure_kernels(1, portable)
     else:
         os.environ.update(variables(1))
         _load(*_EVERY_ROLE, *_PNODE)
-    from dcnr.roles.kernel_speed import measure_kernel_gflops
+    from dcnr.pnode.process.kernel_speed import measure_kernel_gflops
 
     measure_kernel_gflops(1)
 

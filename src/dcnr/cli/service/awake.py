@@ -14,8 +14,8 @@ from dcnr.cli.service.lifecycle import MANAGERS
 from dcnr.cli.service.manager import call
 from dcnr.cli.show.output import say, warn
 from dcnr.pnode.awake import awake_option
-from dcnr.system import settings
-from dcnr.system.totals import Totals, has_current_status
+from dcnr.pnode.process import settings
+from dcnr.runtime.home.totals import Totals, has_current_status
 
 _STRICT_SYSTEMD = 257
 """First version of systemd in which an inhibitor also binds the programs of its own account, such as the desktop."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.platform import files, processes
 from dcnr.cli import layers
 from dcnr.cli.domain import record_consent, refuse_root, require_ports
 from dcnr.cli.gateway import open_keys
@@ -19,8 +20,7 @@ from dcnr.cli.parsing import read_invite
 from dcnr.cli.show.output import print_json, print_table, say, warn
 from dcnr.cli.show.standbys import advise_founder
 from dcnr.errors import UnknownName, UsageError
-from dcnr.platform import files, processes
-from dcnr.roles.state import copy_home
+from dcnr.runtime.process.state import copy_home
 
 if TYPE_CHECKING:
     from dcnr.cli.service.definition import Service
@@ -82,7 +82,7 @@ def install(
     lifecycle.install(service)
     say(f"service {service.name} runs ({service.manager}), with home {service.home}")
     if service.domain is not None:
-        from dcnr.roles.https.self_check import OPEN_PORTS
+        from dcnr.gateway.https.self_check import OPEN_PORTS
 
         say(f"https://{service.domain.name} has its certificate. If a browser cannot connect, {OPEN_PORTS}.")
     say(lifecycle.MANAGERS[service.manager].persist())

@@ -11,12 +11,12 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from dcnr.base.platform import files
+from dcnr.base.platform.durable import read_file, replacing
+from dcnr.compute.llama_cpp.installation import FOLDER_VARIABLE, find_installation
 from dcnr.errors import ComputeError, UsageError
-from dcnr.gpu_serving.installation import FOLDER_VARIABLE, find_installation
-from dcnr.platform import files
-from dcnr.platform.durable import read_file, replacing
-from dcnr.roles.https.domain import Domain, domain_of
-from dcnr.roles.state import state_folder
+from dcnr.gateway.https.domain import Domain, domain_of
+from dcnr.runtime.process.state import state_folder
 
 HOMES = {"join": "joined"} | {name: name for name in ("pnode", "orchestrator", "gateway", "standby", "up")}
 """The commands that can be services, each with the name of its default home in the state folder."""
@@ -167,7 +167,7 @@ def define(context: Any, manager: str, without: str = "") -> Service:
 
     ``without``: the name of a parameter that is left out.
     """
-    from dcnr.store.opening import folder_of
+    from dcnr.runtime.store.opening import folder_of
 
     name = context.info_name
     arguments: list[str] = []
@@ -206,7 +206,7 @@ def define(context: Any, manager: str, without: str = "") -> Service:
 
 def _has_low_priority(command: str, arguments: list[str], home: Path) -> bool:
     """Whether a PNode's service has low priority with these arguments. The home of ``dcnr join`` remembers an earlier choice."""
-    from dcnr.system import settings
+    from dcnr.pnode.process import settings
 
     if "--no-low-priority" in arguments:
         return False

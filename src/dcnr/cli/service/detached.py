@@ -14,11 +14,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
+from dcnr.base.platform import processes
+from dcnr.base.platform.durable import open_file
 from dcnr.cli.service.definition import RESTART_S, STOP_S, THIS_VERSION, Service, load
 from dcnr.cli.show.output import EXIT_USAGE
-from dcnr.platform import processes
-from dcnr.platform.durable import open_file
-from dcnr.system.home_lock import lock_home, named_user
+from dcnr.runtime.home.home_lock import lock_home, named_user
 
 LOG = "output.log"
 """Name of the file with the service's output, beside its definition."""

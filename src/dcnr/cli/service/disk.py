@@ -6,13 +6,13 @@ import threading
 import time
 from pathlib import Path
 
+from dcnr.base.platform.durable import read_file
 from dcnr.cli.service.definition import Service
 from dcnr.cli.service.detached import POLL_S
 from dcnr.cli.service.lifecycle import MANAGERS
 from dcnr.cli.show.output import warn
-from dcnr.platform.durable import read_file
-from dcnr.system import settings
-from dcnr.system.home_cleanup import DISK_WARNING
+from dcnr.pnode.process import settings
+from dcnr.runtime.home.home_cleanup import DISK_WARNING
 
 _PATIENCE_S = 10.0
 """Time for a PNode that has started to register, and to ask for the model."""

@@ -10,10 +10,10 @@ from typing import Annotated
 
 import typer
 
+from dcnr.base.platform import processes
 from dcnr.cli.connection import every_network, running_networks
 from dcnr.cli.show.output import say
 from dcnr.errors import Unavailable, UsageError
-from dcnr.platform import processes
 
 
 def detach_network(context: typer.Context) -> None:
@@ -38,7 +38,7 @@ def down(
     from dcnr.cli.service.definition import STOP_S, installed
     from dcnr.cli.service.detached import POLL_S
     from dcnr.cli.service.lifecycle import remove
-    from dcnr.runtime.supervisor import PROCESSES
+    from dcnr.runtime.local.supervisor import PROCESSES
 
     detached = {Path(service.home): service for service in installed() if service.command == "up"}
     # A single orchestrator leaves a note too, but has no child processes.

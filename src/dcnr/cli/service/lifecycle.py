@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from dcnr.base.platform import files, processes
 from dcnr.cli.connection import START_MOST_S, running_networks
 from dcnr.cli.service.definition import STOP_S, Service, installed, load, program
 from dcnr.cli.service.detached import POLL_S, Detached
@@ -18,13 +19,12 @@ from dcnr.cli.service.manager import Manager, call
 from dcnr.cli.service.systemd import Systemd
 from dcnr.cli.service.task_scheduler import TaskScheduler
 from dcnr.cli.show.output import say, warn
+from dcnr.community.membership.invite import is_invite
 from dcnr.errors import Unavailable
-from dcnr.membership.invite import is_invite
-from dcnr.platform import files, processes
-from dcnr.roles.state import orchestrator_store
-from dcnr.store.reserve import release_if_full
-from dcnr.system.home import community_of
-from dcnr.system.home_lock import last_user, user_of
+from dcnr.runtime.home.home import community_of
+from dcnr.runtime.home.home_lock import last_user, user_of
+from dcnr.runtime.process.state import orchestrator_store
+from dcnr.runtime.store.reserve import release_if_full
 
 MANAGERS: dict[str, Manager] = {
     "systemd-user": Systemd(system=False),
@@ -147,9 +147,9 @@ def _is_ready(service: Service, pid: int, waited_s: float) -> bool:
     """Whether the process ``pid`` or a descendant has its home, no longer needs an invite, listens for requests, and has its certificate."""
     import psutil
 
-    from dcnr.membership.community import COMMUNITY
-    from dcnr.roles.https.self_check import gateway_probe
-    from dcnr.roles.joining import is_member
+    from dcnr.community.membership.community import COMMUNITY
+    from dcnr.gateway.https.self_check import gateway_probe
+    from dcnr.runtime.process.joining import is_member
 
     home = Path(service.home)
     try:

@@ -6,9 +6,9 @@ import subprocess
 import sys
 from typing import Protocol
 
+from dcnr.base.platform.shell import quote
 from dcnr.cli.service.definition import Service
 from dcnr.errors import Unavailable
-from dcnr.platform.shell import quote
 
 
 class Manager(Protocol):

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from dcnr.base.platform import processes
 from dcnr.cli.service.definition import Service
 from dcnr.cli.service.manager import call, user_id
 from dcnr.cli.service.unit import unit_text
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unavailable
-from dcnr.platform import processes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from dcnr.platform.durable import read_file
+from dcnr.base.platform.durable import read_file
 
 _POLL_S = 0.5
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import dcnr
 from dcnr.cli.service.definition import RESTART_S, STOP_S, Service
+from dcnr.compute.llama_cpp.installation import own_prefix
 from dcnr.errors import UsageError
-from dcnr.gpu_serving.installation import own_prefix
 
 _COMMON = f"""\
 Type=exec

@@ -8,13 +8,13 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dcnr.base.platform.shell import quote
 from dcnr.cli.identity import own_key
 from dcnr.cli.show.output import say, warn
-from dcnr.platform.shell import quote
 
 if TYPE_CHECKING:
-    from dcnr.system.charter_files import Draft
-    from dcnr.trust.charter import Charter
+    from dcnr.community.trust.charter import Charter
+    from dcnr.runtime.home.charter_files import Draft
 
 WIDTH = 15
 _QUESTIONS = {
@@ -33,7 +33,7 @@ def charter_values(charter: Charter) -> dict[str, Any]:
 
 
 def print_charter(draft: Draft) -> None:
-    from dcnr.trust.amendments import LISTS
+    from dcnr.community.trust.amendments import LISTS
 
     newest = draft.newest
     charter, me = newest.charter, own_key()
@@ -97,7 +97,7 @@ def print_changes(draft: Draft) -> None:
 
 def _differences(old: Charter, new: Charter) -> Iterator[str]:
     """Yields a description of each difference between two charter versions."""
-    from dcnr.trust.amendments import LISTS
+    from dcnr.community.trust.amendments import LISTS
 
     for field, word in LISTS.items():
         before: tuple[str, ...] | None = getattr(old, field)
@@ -122,7 +122,7 @@ def _differences(old: Charter, new: Charter) -> Iterator[str]:
 
 
 def _restores(draft: Draft) -> bool:
-    from dcnr.trust.takeover import is_restore
+    from dcnr.community.trust.takeover import is_restore
 
     return is_restore(draft.charters, draft.newest.charter)
 

@@ -8,17 +8,17 @@ from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, 
 
 from rich.console import Console
 
+from dcnr.base.platform.loop_thread import LoopThread
+from dcnr.base.platform.terminal import strip_controls
 from dcnr.cli.conversation import Conversation
 from dcnr.cli.show.output import warn
-from dcnr.completions.text_stream import TextChunk
+from dcnr.community.membership.names import Names
+from dcnr.compute.completions.text_stream import TextChunk
 from dcnr.errors import DCNRError
-from dcnr.inference_types import LENGTH
-from dcnr.membership.names import Names
-from dcnr.platform.loop_thread import LoopThread
-from dcnr.platform.terminal import strip_controls
+from dcnr.model.requests import LENGTH
 
 STOPPED = "stopped"
-"""Finish reason of a response that the user has interrupted, in addition to those of :mod:`dcnr.protocol.inference`."""
+"""Finish reason of a response that the user has interrupted, in addition to those of :mod:`dcnr.protocol.messages.inference`."""
 
 
 class Terminal:

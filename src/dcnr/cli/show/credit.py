@@ -7,17 +7,17 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli.show.output import number, print_table
-from dcnr.config import LIMITS
+from dcnr.community.membership.community import Community
+from dcnr.community.trust.charter import Charters
+from dcnr.community.trust.ledger import Ledger
 from dcnr.errors import ProtocolError
-from dcnr.membership.community import Community
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.ledger import credits_of, open_entry
 from dcnr.protocol.messages import Credit
-from dcnr.runtime.keys import verify
-from dcnr.system.charter_files import open_envelope
-from dcnr.trust.charter import Charters
-from dcnr.trust.ledger import Ledger
+from dcnr.runtime.driver.keys import verify
+from dcnr.runtime.home.charter_files import open_envelope
 
 
 def print_credits(credits: Iterable[Credit], names: Mapping[str, str]) -> None:

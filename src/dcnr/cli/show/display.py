@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING
 
 import typer
 
+from dcnr.base.platform.shell import quote
 from dcnr.cli.show.output import EXIT_FAILURE, Verbose, duration, out, print_json, printable, say, warn
 from dcnr.client.description import EventFormatter, Meter
+from dcnr.community.membership.names import Names
+from dcnr.community.trust.verdict import GONE, OBSTACLES, UNTRUSTED
 from dcnr.errors import DCNRError, Unreachable
-from dcnr.membership.names import Names
-from dcnr.platform.shell import quote
 from dcnr.protocol.messages import NodeInfo
-from dcnr.session.events import REQUESTED, Other, SessionEvent, StepDone, Suspended
-from dcnr.trust.verdict import GONE, OBSTACLES, UNTRUSTED
+from dcnr.protocol.session.events import REQUESTED, Other, SessionEvent, StepDone, Suspended
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Run

@@ -8,14 +8,14 @@ from dataclasses import asdict, replace
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
+from dcnr.base.platform.shell import quote
 from dcnr.cli.show.output import print_fields, print_json, print_table, say, warn
 from dcnr.cli.show.progress import progress_bar
+from dcnr.community.people.submissions import DATASET
 from dcnr.errors import DCNRError
-from dcnr.people.submissions import DATASET
-from dcnr.platform.shell import quote
-from dcnr.session.record import NAME_CHARACTERS, Record
-from dcnr.session.release import CURRENT, release_in
-from dcnr.training.dataset import Manifest
+from dcnr.model.recipe.dataset import Manifest
+from dcnr.protocol.session.record import NAME_CHARACTERS, Record
+from dcnr.protocol.session.release import CURRENT, release_in
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.output import number, print_fields, print_table, say, size
 from dcnr.ids import VNodeId
-from dcnr.training.recipe import Recipe
+from dcnr.model.recipe.recipe import Recipe
 
 if TYPE_CHECKING:
     from dcnr.model.memory import Memory

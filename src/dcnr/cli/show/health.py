@@ -1,17 +1,17 @@
-"""Words disk space, and the findings of :mod:`dcnr.membership.health`, for operators."""
+"""Words disk space, and the findings of :mod:`dcnr.community.membership.health`, for operators."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from dcnr.base.platform.shell import quote
 from dcnr.cli.show import standbys
 from dcnr.cli.show.output import duration, print_table, printable, say, size, warn
-from dcnr.platform.shell import quote
 
 if TYPE_CHECKING:
-    from dcnr.membership.health import Finding
-    from dcnr.membership.names import Names
+    from dcnr.community.membership.health import Finding
+    from dcnr.community.membership.names import Names
     from dcnr.protocol.messages import DiskSpace, NodeInfo, Status
 
 UNKNOWN = "unknown"
@@ -25,7 +25,7 @@ def described_disk(disk: DiskSpace | None) -> str:
 
 def print_disks(nodes: Sequence[NodeInfo], names: Names) -> None:
     """Prints the versions and disks of PNodes as a second table, because the one with their ids fills a terminal's width."""
-    from dcnr.membership.names import readable
+    from dcnr.community.membership.names import readable
 
     rows = [
         (
@@ -46,7 +46,7 @@ def print_disks(nodes: Sequence[NodeInfo], names: Names) -> None:
 
 def warnings(status: Status, nodes: Sequence[NodeInfo] = (), servers: int = 1) -> list[str]:
     """Returns the warnings about a network, except those that its orchestrator words itself, or that a standby's line has."""
-    from dcnr.membership.health import findings
+    from dcnr.community.membership.health import findings
 
     worded = (
         standbys.warning(finding, status) or _warning(finding, status) for finding in findings(status, nodes, servers)

@@ -10,11 +10,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from dcnr.base.platform.durable import lock
+from dcnr.cli.tensorboard import EventFile
 from dcnr.client.description import Meter
 from dcnr.errors import InvalidData, ProtocolError, Unavailable
-from dcnr.platform.durable import lock
-from dcnr.session.events import LAST_KINDS, Evaluated, Placed, SessionEvent, StepDone
-from dcnr.system.tensorboard import EventFile
+from dcnr.protocol.session.events import LAST_KINDS, Evaluated, Placed, SessionEvent, StepDone
 
 
 @contextmanager

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
+from dcnr.base.installation import explaining_torch
+from dcnr.base.platform import processes
+from dcnr.base.platform.terminal import escape_controls, strip_controls
+from dcnr.base.sizes import duration as duration
+from dcnr.base.sizes import size as size
 from dcnr.errors import DCNRError, UsageError
-from dcnr.installation import explaining_torch
-from dcnr.platform import processes
-from dcnr.platform.terminal import escape_controls, strip_controls
-from dcnr.system.sizes import duration as duration
-from dcnr.system.sizes import size as size
 
 if TYPE_CHECKING:
     from rich.console import Console

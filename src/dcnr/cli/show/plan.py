@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.output import duration, number, print_fields, print_table, say, size
 from dcnr.ids import PeerId, VNodeId
-from dcnr.training.recipe import Recipe
+from dcnr.model.recipe.recipe import Recipe
 
 if TYPE_CHECKING:
-    from dcnr.membership.names import Names
-    from dcnr.planning.inputs import PlannedData
-    from dcnr.planning.training import Plan
+    from dcnr.cli.planning.inputs import PlannedData
+    from dcnr.cli.planning.training import Plan
+    from dcnr.community.membership.names import Names
 
 CAUTION = "a step takes longer, because the PNodes compute for less than 5 ms at a time, and what messages cost is not counted"
 NOT_WITH_TWINS = (
@@ -91,7 +91,7 @@ def _span(vnodes: list[VNodeId], order: Mapping[VNodeId, int]) -> str:
 
 
 def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, names: Names, more: dict[str, str]) -> None:
-    """Prints the result of :func:`~dcnr.planning.session.session_forecast`, and ``more`` fields."""
+    """Prints the result of :func:`~dcnr.cli.planning.session.session_forecast`, and ``more`` fields."""
     pnodes, store, home = found["pnodes"], found["store_bytes"], found["home_bytes"]
     working = sum(one["microbatches"] > 0 for one in pnodes)
     strategy = "data-parallel" if found["data_parallel"] else "pipeline-parallel"

@@ -13,9 +13,9 @@ if TYPE_CHECKING:
 
 def predictions(net: Client, outputs: Outputs) -> dict[str, list[str]]:
     """Returns each example's most probable label, by target column. Empty for other models, initial weights, or a deleted dataset."""
-    from dcnr.session.record import Record
-    from dcnr.training.columns import applied
-    from dcnr.training.dataset import Manifest
+    from dcnr.model.recipe.columns import applied
+    from dcnr.model.recipe.dataset import Manifest
+    from dcnr.protocol.session.record import Record
 
     if not outputs.session or not outputs.step:
         return {}

@@ -15,7 +15,7 @@ _ALMOST_ALL = 0.999
 
 
 def session_facts(info: SessionInfo) -> dict[str, Any]:
-    from dcnr.session.record import Record
+    from dcnr.protocol.session.record import Record
 
     return {
         "session": info.session,
@@ -41,8 +41,8 @@ def session_facts(info: SessionInfo) -> dict[str, Any]:
 
 def audit_facts(info: SessionInfo) -> dict[str, Any]:
     """Returns a session's audit coverage, and the chance of catching a PNode that cheats in 10 % or 1 % of its auditable step ranges."""
-    from dcnr.session.record import Record
-    from dcnr.trust.ledger import detection_probability
+    from dcnr.community.trust.ledger import detection_probability
+    from dcnr.protocol.session.record import Record
 
     intervals, audited = (
         sum(getattr(tally, name) for tally in info.audits) for name in ("intervals", "audited_intervals")
@@ -63,7 +63,7 @@ def audit_facts(info: SessionInfo) -> dict[str, Any]:
 
 def audits_in_words(audits: dict[str, Any], nodes: Sequence[NodeInfo] = ()) -> dict[str, str]:
     """Describes the :func:`audit_facts` of a session. ``nodes``: the PNodes of its network."""
-    from dcnr.trust.verdict import OBSTACLES
+    from dcnr.community.trust.verdict import OBSTACLES
 
     reasons = [
         f"{steps:,} step{'s' if steps != 1 else ''}: {OBSTACLES.get(name, name)}"

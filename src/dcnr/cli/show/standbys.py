@@ -6,11 +6,11 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from dcnr.base.platform import files
 from dcnr.cli.show.output import duration, moment, printable, warn
-from dcnr.platform import files
 
 if TYPE_CHECKING:
-    from dcnr.membership.health import Finding
+    from dcnr.community.membership.health import Finding
     from dcnr.protocol.messages import StandbyState, Status
 
 FOUNDER_ADVICE = """\
@@ -33,7 +33,7 @@ def advise_founder(home: Path) -> None:
 
 def described(state: StandbyState) -> str:
     """One line about a standby's lag, the age of its copy, its queue and its reachability."""
-    from dcnr.membership.health import SILENT_S
+    from dcnr.community.membership.health import SILENT_S
 
     if state.silent_s < 0:
         if state.copy_only:
@@ -60,7 +60,7 @@ def described(state: StandbyState) -> str:
 
 def reachability_warnings(status: Status) -> list[str]:
     """Warnings for a community that has standbys, but none that machines reach, or none that people reach."""
-    from dcnr.membership.health import reachability_findings
+    from dcnr.community.membership.health import reachability_findings
 
     return [warning(finding, status) for finding in reachability_findings(status)]
 
@@ -115,8 +115,8 @@ def _single_copy_warning(finding: Finding, status: Status) -> str:
 def _how_to_copy(status: Status) -> str:
     """Returns the command for a second copy. A machine that has joined the community can keep it, unless it has the store."""
     from dcnr.cli.connection import running_networks
-    from dcnr.roles.state import copy_home, joined_home
-    from dcnr.system.home import community_of
+    from dcnr.runtime.home.home import community_of
+    from dcnr.runtime.process.state import copy_home, joined_home
 
     joined = community_of(joined_home())
     is_member = joined is not None and joined.community == status.community
@@ -127,8 +127,8 @@ def _how_to_copy(status: Status) -> str:
 
 def advise_on_replaced(orchestrators: Iterable[str]) -> None:
     """After a takeover or restore, says what the orchestrators with these keys may still do."""
-    from dcnr.membership.identity import peer_of
-    from dcnr.trust.takeover import DELIVERY_DAYS
+    from dcnr.community.membership.identity import peer_of
+    from dcnr.community.trust.takeover import DELIVERY_DAYS
 
     warn(
         f"If the old server starts again within {DELIVERY_DAYS} days, it delivers what only it has, including withdrawals. If it is in "

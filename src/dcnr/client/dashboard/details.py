@@ -8,11 +8,11 @@ from typing import Any
 import numpy as np
 
 from dcnr.client.requests import Requests
-from dcnr.inference.detokenizer import decoded
+from dcnr.compute.inference.detokenizer import decoded
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
-from dcnr.session.record import Record
-from dcnr.training.dataset import IGNORED_TARGET, Column, Manifest, Shard, shard_key
+from dcnr.model.recipe.dataset import IGNORED_TARGET, Column, Manifest, Shard, shard_key
+from dcnr.protocol.session.record import Record
 
 SAMPLES, SAMPLE_TOKENS, SAMPLE_COLUMNS, SAMPLE_VALUES = 4, 120, 8, 6
 

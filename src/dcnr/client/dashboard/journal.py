@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
 
+from dcnr.base.limits import Limits
 from dcnr.client.description import FIRST_PHASE, LAST_PHASE, explain
-from dcnr.config import Limits
-from dcnr.membership.names import Names
+from dcnr.community.membership.names import Names
 from dcnr.protocol.messages import EventRecord
-from dcnr.session import events as e
-from dcnr.session.notices import Level
+from dcnr.protocol.session import events as e
+from dcnr.protocol.session.notices import Level
 
 INCIDENTS = 5
 TEXT_CHARACTERS = 600

@@ -7,10 +7,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from dcnr.client.dashboard.runs import WatchedRun
-from dcnr.membership.names import name_of
-from dcnr.membership.reachability import in_words
+from dcnr.community.membership.names import name_of
+from dcnr.community.membership.reachability import in_words
 from dcnr.protocol import messages as m
-from dcnr.protocol.heartbeats import describe_replica
+from dcnr.protocol.messages.heartbeats import describe_replica
 
 STATES = ("working", "waiting", "paused", "silent", "unreachable", "gone", "distrusted", "quarantined", "excluded")
 """The states of a PNode in the dashboard and in an orchestrator's metrics."""

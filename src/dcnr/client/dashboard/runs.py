@@ -10,12 +10,12 @@ from typing import Any
 
 from dcnr.client.description import SPEED_SECONDS, SPEED_STEPS, plain_reasons
 from dcnr.client.requests import ENDED_STATES
+from dcnr.community.membership.names import Names
 from dcnr.errors import DCNRError
-from dcnr.membership.names import Names
 from dcnr.protocol import messages as m
-from dcnr.session.events import Evaluated, Placed, SessionEvent, StepDone, StoreIsFull, parse
-from dcnr.session.record import Record
-from dcnr.session.release import shown_source
+from dcnr.protocol.session.events import Evaluated, Placed, SessionEvent, StepDone, StoreIsFull, parse
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import shown_source
 
 LOST_MACHINES = 40
 """Most lost machines that a session's curves show, the newest ones: more lines would hide the curves."""

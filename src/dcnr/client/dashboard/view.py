@@ -6,17 +6,17 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from dcnr.base.limits import Limits
 from dcnr.client.dashboard.journal import Journal
 from dcnr.client.dashboard.machines import machine, split_replicas
 from dcnr.client.dashboard.runs import WatchedRun
 from dcnr.client.requests import ENDED_STATES
-from dcnr.config import Limits
-from dcnr.membership.names import Names
+from dcnr.community.membership.names import Names
+from dcnr.model.recipe.recipe import NOT_REPEATABLE
+from dcnr.model.recipe.release_metadata import is_mixed
 from dcnr.protocol import messages as m
-from dcnr.session.events import REQUESTED, parse
-from dcnr.session.release import CURRENT, ReleaseInfo, release_in
-from dcnr.training.recipe import NOT_REPEATABLE
-from dcnr.training.release_metadata import is_mixed
+from dcnr.protocol.session.events import REQUESTED, parse
+from dcnr.protocol.session.release import CURRENT, ReleaseInfo, release_in
 
 _UNLISTED = ("recipe", "base_id", "base_name", "base_hub", "base_revision", "examples")
 """Parts of a release's origin that only the page of its provenance shows."""

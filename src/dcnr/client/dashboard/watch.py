@@ -15,9 +15,9 @@ from dcnr.client.dashboard.view import DashboardState
 from dcnr.client.requests import Requests
 from dcnr.errors import DCNRError, Refused, Unreachable
 from dcnr.ids import Incarnation
+from dcnr.model.recipe.dataset import Manifest
 from dcnr.protocol import messages as m
-from dcnr.session.record import Record
-from dcnr.training.dataset import Manifest
+from dcnr.protocol.session.record import Record
 
 logger = logging.getLogger(__name__)
 

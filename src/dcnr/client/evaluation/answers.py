@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dcnr.inference.chat.output import OutputFormat, OutputParser, reasoning_markers
-from dcnr.inference.detokenizer import Tokenizer, decoded
-from dcnr.training.chat import Example
+from dcnr.compute.inference.chat.output import OutputFormat, OutputParser, reasoning_markers
+from dcnr.compute.inference.detokenizer import Tokenizer, decoded
+from dcnr.model.recipe.chat import Example
 
 _PROMPT_END_TOKENS = 32
 """Tokens at the end of a prompt that show whether it opens or closes reasoning, even with one token for each byte."""

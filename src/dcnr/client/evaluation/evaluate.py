@@ -18,17 +18,17 @@ from dcnr.client.inference import Answers
 from dcnr.client.ports import ChatSplits, Toolkit
 from dcnr.client.requests import Requests
 from dcnr.client.run import AsyncRun
+from dcnr.compute.inference.chat.output import reasoning_markers
+from dcnr.compute.inference.detokenizer import decoded
 from dcnr.errors import InvalidData, NotFound, NotInThisVersion, UnknownName, UsageError
 from dcnr.ids import SessionId
-from dcnr.inference.chat.output import reasoning_markers
-from dcnr.inference.detokenizer import decoded
 from dcnr.model.analysis import analyse
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.positions import declared_length
-from dcnr.session.checkpoint import checkpoint_named
-from dcnr.session.numbering import Learned
-from dcnr.session.record import Record
-from dcnr.training.chat import Example
+from dcnr.model.recipe.chat import Example
+from dcnr.protocol.session.checkpoint import checkpoint_named
+from dcnr.protocol.session.numbering import Learned
+from dcnr.protocol.session.record import Record
 
 _EXPONENT_MOST = math.log(sys.float_info.max)
 

@@ -13,10 +13,10 @@ from dcnr.client.requests import Requests
 from dcnr.errors import InvalidData, UnknownName, UsageError
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import max_context
-from dcnr.session.numbering import Learned
-from dcnr.training.chat import Example
-from dcnr.training.columns import Choice, Wanted
-from dcnr.training.dataset import Manifest, shard_key
+from dcnr.model.recipe.chat import Example
+from dcnr.model.recipe.columns import Choice, Wanted
+from dcnr.model.recipe.dataset import Manifest, shard_key
+from dcnr.protocol.session.numbering import Learned
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

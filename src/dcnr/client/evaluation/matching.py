@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from decimal import Decimal
 from typing import NamedTuple
 
-from dcnr.answers.search.question import read_question
 from dcnr.documents.language.dates import AMBIGUOUS_NAMES, WEEKDAYS, find_dates, month_number
 from dcnr.documents.language.folding import fold_for_search, fold_in_place
+from dcnr.documents.language.question import read_question
 from dcnr.documents.language.terms import UNSPACED, without_inflection, word_terms
 from dcnr.documents.language.words import any_of, load
 

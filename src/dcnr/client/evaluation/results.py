@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from dcnr.client.ports import DataSource, Progress
 from dcnr.errors import UsageError
-from dcnr.training.columns import Wanted
+from dcnr.model.recipe.columns import Wanted
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,14 +9,14 @@ from dcnr.client.evaluation.answers import without_reasoning
 from dcnr.client.evaluation.results import EvalSample
 from dcnr.client.inference import Answers
 from dcnr.client.ports import Tokenizer
-from dcnr.completions.sandboxes.chat_templates import ChatTemplates
+from dcnr.compute.completions.sandboxes.chat_templates import ChatTemplates
+from dcnr.compute.inference.chat.output import has_thinking_switch
+from dcnr.compute.inference.detokenizer import decoded
+from dcnr.compute.inference.special_tokens import end_tokens, named_tokens
 from dcnr.errors import UsageError
-from dcnr.inference.chat.output import has_thinking_switch
-from dcnr.inference.detokenizer import decoded
-from dcnr.inference.special_tokens import end_tokens, named_tokens
-from dcnr.inference_types import Sampling
-from dcnr.session.release import Release
-from dcnr.training.chat import Example
+from dcnr.model.recipe.chat import Example
+from dcnr.model.requests import Sampling
+from dcnr.protocol.session.release import Release
 
 ANSWER_TOKENS = 48
 """Longest answer of a sample: a few lines, which take a small model some seconds on one core."""

@@ -10,10 +10,10 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 
+from dcnr.base.limits import Limits
 from dcnr.client.inference import Answers
-from dcnr.config import Limits
 from dcnr.errors import ComputeError, NoCapacity, ProtocolError, Unavailable, UsageError
-from dcnr.training.chat import Example
+from dcnr.model.recipe.chat import Example
 
 _OPEN_PER_REPLICA = 4
 """Examples in flight on each replica: enough to fill its batches while results travel."""

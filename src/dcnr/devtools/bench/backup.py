@@ -15,17 +15,17 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stdout, suppress
 from pathlib import Path
 
+from dcnr.client.wiring import connect_async
+from dcnr.community.membership.invite import Invite
 from dcnr.devtools.bench.harness import Figure, Testbed, figure
 from dcnr.devtools.bench.processes import call, peak_bytes
 from dcnr.errors import Unavailable
 from dcnr.ids import NetworkId, VNodeId, sha256_of
-from dcnr.membership.invite import Invite
 from dcnr.model.graph import json_bytes
-from dcnr.roles.client import connect_async
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session import release
-from dcnr.session.log import definition_key
-from dcnr.store.folder import FolderStore
+from dcnr.protocol.session import release
+from dcnr.protocol.session.log import definition_key
+from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.store.folder import FolderStore
 
 SIZES = (10_000, 100_000)
 """Numbers of submissions."""
@@ -92,7 +92,7 @@ def _backup_command(file: str, network: str) -> Iterator[tuple[float, float]]:
 
 def _restore_command(file: str) -> Iterator[tuple[float, float]]:
     from dcnr.cli.founding import record, restoring
-    from dcnr.roles.backup import verify
+    from dcnr.orchestrator.process.backup import verify
 
     begun, options = time.monotonic(), restoring.Restore(file=Path(file), key=None, incomplete=False, yes=True)
     record.folder().mkdir(parents=True)

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import psutil
 
+from dcnr.client.pretrained import pretrained
 from dcnr.devtools.bench.harness import Figure, Testbed, figure
 from dcnr.devtools.bench.processes import cpu_seconds, peak_bytes
 from dcnr.errors import ComputeError
-from dcnr.roles.pretrained import pretrained
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 ROWS = 1_000_000

@@ -14,15 +14,15 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from dcnr.compute.environment import prepare
+from dcnr.compute.training.environment import prepare
 from dcnr.devtools.bench import dates
 from dcnr.devtools.bench.gradients import source_words
 from dcnr.devtools.bench.harness import Figure, figure, progress, short_figure
 from dcnr.devtools.bench.processes import compute
 from dcnr.errors import UsageError
 from dcnr.model.lora import LoRA
-from dcnr.training.hyperparameters import DATA_PARALLEL, FAST, HOME, Hyperparameters
-from dcnr.training.recipe import Cosine, Muon
+from dcnr.model.recipe.hyperparameters import DATA_PARALLEL, FAST, HOME, Hyperparameters
+from dcnr.model.recipe.recipe import Cosine, Muon
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 STEPS = {"dates": 20, "club": 60, "gpt": 400}
@@ -136,8 +136,8 @@ def _pretrain(links: str, steps: int, seed: int) -> Result:
     """Trains a GPT with Muon on the words of Python's library."""
     import numpy as np
 
+    from dcnr.compute.oracle import Trainer
     from dcnr.model import templates
-    from dcnr.oracle import Trainer
 
     words, length = np.array(source_words(GPT["vocab"])), GPT["context"] + 1
     rows = words[: len(words) // length * length].reshape(-1, length)

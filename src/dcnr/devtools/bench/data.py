@@ -54,7 +54,7 @@ def read(reader: str, path: str) -> Iterator[dict[str, float]]:
     """In a child process: read the file as ``reader`` does. Yields the seconds and the peak memory above the loaded libraries."""
     from pyarrow import csv
 
-    from dcnr.data.tables import files
+    from dcnr.compute.datasets.tables import files
 
     before = peak_bytes()
     start = time.perf_counter()

@@ -37,7 +37,7 @@ ROWS_PER_REQUEST = 32
 
 def text(rounds: int) -> Iterator[Figure]:
     """Yield the speed and the peak memory of tokenizing each size of text into a dataset, as JSON data."""
-    from dcnr.data.text import python_corpus, train_tokenizer
+    from dcnr.compute.datasets.text import python_corpus, train_tokenizer
 
     sources = [path.read_bytes() for path in python_corpus()]
     with Testbed() as bed:
@@ -90,12 +90,12 @@ def served(rounds: int) -> Iterator[Figure]:
 
 
 async def _served(folder: Path, rounds: int) -> list[float]:
-    from dcnr.data.text import prepare_text, python_corpus
-    from dcnr.dataservice.service import DataService
+    from dcnr.compute.datasets.text import prepare_text, python_corpus
+    from dcnr.model.recipe.dataset import Manifest
     from dcnr.protocol.messages import RowsRef
-    from dcnr.session import tokens
-    from dcnr.store.folder import FolderStore
-    from dcnr.training.dataset import Manifest
+    from dcnr.protocol.session import tokens
+    from dcnr.runtime.data_service.service import DataService
+    from dcnr.runtime.store.folder import FolderStore
 
     secret = bytes(16)
     service = DataService(FolderStore(folder), secret, time.monotonic)
@@ -123,8 +123,8 @@ async def _in_one(data: bytes) -> AsyncIterator[bytes]:
 
 def prepare(file: str, tokenizer: str) -> Iterator[dict[str, float]]:
     """Prepare a dataset as DCNR does. Yields the bytes of text, the seconds of the whole preparation, and the peak memory."""
-    from dcnr.data.text import prepare_text
-    from dcnr.training.dataset import Manifest
+    from dcnr.compute.datasets.text import prepare_text
+    from dcnr.model.recipe.dataset import Manifest
 
     begun = time.monotonic()
     prepared = prepare_text(file, tokenizer=tokenizer)

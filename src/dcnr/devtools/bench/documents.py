@@ -12,11 +12,11 @@ from pathlib import Path
 from statistics import mean
 from typing import Any
 
-from dcnr.answers.quotes.findings import Search
-from dcnr.answers.search.index import Index
-from dcnr.answers.search.query import read_query
 from dcnr.client.evaluation.documents import Questioner
 from dcnr.client.evaluation.grading import RIGHT
+from dcnr.client.wiring import connect
+from dcnr.compute.formats import read_pretrained
+from dcnr.compute.formats.encoder import pack_encoder
 from dcnr.devtools.bench import documents_answers
 from dcnr.devtools.bench.documents_adding import adding
 from dcnr.devtools.bench.documents_meaning import encoding, recall
@@ -28,9 +28,9 @@ from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress, short
 from dcnr.devtools.bench.serve_load import NAME, serving
 from dcnr.devtools.bench.serve_models import model_folder
 from dcnr.errors import UsageError
-from dcnr.huggingface import read_pretrained
-from dcnr.huggingface.encoder import pack_encoder
-from dcnr.roles.client import connect
+from dcnr.gateway.answers.quotes.findings import Search
+from dcnr.gateway.answers.search.index import Index
+from dcnr.gateway.answers.search.query import read_query
 
 QUESTIONS = 50
 _WITH_ENCODER = "meaning", "vectors", "encoding"

@@ -12,15 +12,15 @@ from pathlib import Path
 import psutil
 
 from dcnr.client.evaluation.documents import Questioner
+from dcnr.client.wiring import connect_async
+from dcnr.community.people.examples import RatedExample
 from dcnr.devtools.bench.documents_scale import zipf_texts
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, short_figure
 from dcnr.devtools.bench.processes import cpu_seconds, peak_bytes
 from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.errors import Unavailable
-from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
-from dcnr.roles.client import connect_async
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 DOCUMENTS = 5000
 _SECTIONS, _SECTION_WORDS = 3, 150

@@ -16,8 +16,10 @@ from pathlib import Path
 from statistics import mean, median
 from typing import Any
 
+from dcnr.base.platform import machine
 from dcnr.client.evaluation.documents import Questioner
 from dcnr.client.evaluation.grading import RESULTS, RIGHT, GatewayAnswer
+from dcnr.client.wiring import connect, connect_async
 from dcnr.devtools.bench.documents_questions import UNANSWERABLE, Question, QuestionSet
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress, ratio
 from dcnr.devtools.bench.serve_load import NAME
@@ -25,8 +27,6 @@ from dcnr.devtools.bench.versions import RunningVersion, running_up
 from dcnr.documents.calls import document_texts
 from dcnr.documents.content.passages import DocumentText
 from dcnr.documents.language.token_estimate import tokens
-from dcnr.platform import machine
-from dcnr.roles.client import connect, connect_async
 
 _ANSWER_TOKENS = 1000
 """Length limit of an answer, which leaves room for a quoted list."""

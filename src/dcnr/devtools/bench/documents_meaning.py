@@ -10,16 +10,16 @@ from itertools import cycle
 from pathlib import Path
 from statistics import mean, median
 
-from dcnr.answers.library import Library
+from dcnr.client.wiring import connect_async
+from dcnr.compute.formats import read_pretrained
 from dcnr.devtools.bench.documents_sets import Labelled, held_out_sets, xquad
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, short_figure
 from dcnr.devtools.bench.serve_load import complete, connected, serving
 from dcnr.devtools.bench.serve_models import model_folder
 from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Unavailable
-from dcnr.huggingface import read_pretrained
-from dcnr.roles.client import connect_async
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.gateway.answers.library import Library
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 ENCODED_PAGES = 50, 500
 _PAGE_WORDS = 500

@@ -14,14 +14,14 @@ from string import ascii_lowercase
 import numpy as np
 import psutil
 
-from dcnr.answers.library import Library
-from dcnr.answers.search.vectors import VectorCache, quantize, texts_of
+from dcnr.client.wiring import connect_async
+from dcnr.compute.inference.encoder_file import EncoderFile
 from dcnr.devtools.bench.documents_sets import numbered_document
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, short_figure
 from dcnr.devtools.bench.processes import call, peak_bytes
 from dcnr.documents.content.passages import Passage
-from dcnr.inference.encoder_file import EncoderFile
-from dcnr.roles.client import connect_async
+from dcnr.gateway.answers.library import Library
+from dcnr.gateway.answers.search.vectors import VectorCache, quantize, texts_of
 
 PAGES = 10_000
 VOCABULARY = 200_000

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from dcnr.data.documents.passages import Block, cut
 from dcnr.documents.content.passages import DocumentText, Passage
+from dcnr.documents.readers.passages import Block, cut
 
 _COVID_ANSWERS, _COVID_PARAPHRASES = "faq_covidbert.csv", "eval_question_similarity_en.csv"
 _COVID_WORDS = 200

@@ -18,11 +18,11 @@ from typing import Any
 import numpy as np
 import psutil
 
-from dcnr.answers.search.encoder import DEFAULT_ENCODER, Encoder
+from dcnr.compute.formats import hub
+from dcnr.compute.formats.encoder import pack_encoder
 from dcnr.devtools.bench.harness import Figure, figure, paired_ratio, progress, require, short_figure
 from dcnr.devtools.bench.processes import JsonChild, match_instruction_set, peak_bytes, prepare_baseline, replies
-from dcnr.huggingface import hub
-from dcnr.huggingface.encoder import pack_encoder
+from dcnr.gateway.answers.search.encoder import DEFAULT_ENCODER, Encoder
 
 THREADS = 2
 WORKLOADS = {"passages": (16, 40, 270), "sentences": (64, 10, 38), "question": (1, 10, 10)}

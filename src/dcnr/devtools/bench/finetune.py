@@ -12,9 +12,9 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
+from dcnr.compute.formats import read_definition
 from dcnr.devtools.bench.harness import Figure, Testbed, progress, random_tokens, ratio, require, step_speeds
 from dcnr.devtools.bench.processes import prepare_baseline, replies, timed_steps
-from dcnr.huggingface import read_definition
 
 MODEL: dict[str, Any] = {
     "model_type": "gpt2",

@@ -15,9 +15,13 @@ from pathlib import Path
 from statistics import NormalDist, fmean, median
 from typing import Any
 
+from dcnr.base.limits import LIMITS
+from dcnr.cli.planning.inputs import planned_data, planned_model
+from dcnr.cli.planning.session import session_forecast
+from dcnr.cli.planning.training import Plan, plan_training
 from dcnr.client.blocking import Client
 from dcnr.client.train_options import TrainOptions
-from dcnr.config import LIMITS
+from dcnr.compute.formats import read_pretrained
 from dcnr.devtools.bench import finetune_quality
 from dcnr.devtools.bench.finetune_peft import baseline
 from dcnr.devtools.bench.harness import (
@@ -35,21 +39,17 @@ from dcnr.devtools.bench.kernel_peak import peak_macs
 from dcnr.devtools.bench.processes import JsonChild, tree_peak_bytes
 from dcnr.devtools.bench.serve_models import model_folder, open_gguf
 from dcnr.errors import UsageError
-from dcnr.huggingface import read_pretrained
 from dcnr.ids import PeerId
 from dcnr.model.int8_memory import recomputed_bytes
 from dcnr.model.lora import FLOAT32, INT8, LoRA
 from dcnr.model.network import Network
+from dcnr.model.recipe.chat import Example
+from dcnr.model.recipe.defaults import DataSize, batches
+from dcnr.model.recipe.rows import dataset_row
 from dcnr.orchestrator.placement.problem import Candidate
 from dcnr.orchestrator.placement.search import updating_bytes
-from dcnr.planning.inputs import planned_data, planned_model
-from dcnr.planning.session import session_forecast
-from dcnr.planning.training import Plan, plan_training
-from dcnr.roles.capabilities import default_memory_bytes
-from dcnr.roles.kernel_choice import chosen_target
-from dcnr.training.chat import Example
-from dcnr.training.defaults import DataSize, batches
-from dcnr.training.rows import dataset_row
+from dcnr.pnode.process.capabilities import default_memory_bytes
+from dcnr.runtime.process.kernel_choice import chosen_target
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,11 +8,11 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from dcnr.base.platform.allocator import return_freed_memory
+from dcnr.base.platform.available_memory import available_bytes
 from dcnr.devtools.bench.processes import match_instruction_set, peak_bytes, prepare_baseline, replies
 from dcnr.model.lora import LoRA
-from dcnr.platform.allocator import return_freed_memory
-from dcnr.platform.available_memory import available_bytes
-from dcnr.training.dataset import IGNORED_TARGET
+from dcnr.model.recipe.dataset import IGNORED_TARGET
 
 Example = tuple[Sequence[int], Sequence[bool]]
 """The tokens of an example, and whether each counts in the loss."""

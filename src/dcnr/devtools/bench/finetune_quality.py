@@ -15,13 +15,13 @@ from statistics import fmean
 import dcnr
 from dcnr.client.blocking import Client, Run
 from dcnr.client.evaluation.scoring import score
+from dcnr.client.pretrained import pretrained
 from dcnr.devtools.bench.harness import Figure, figure, reopened
 from dcnr.devtools.bench.processes import JsonChild
 from dcnr.model.lora import INT8, LoRA
-from dcnr.roles.pretrained import pretrained
-from dcnr.session.record import Record
-from dcnr.training.chat import Example
-from dcnr.training.rows import dataset_row
+from dcnr.model.recipe.chat import Example
+from dcnr.model.recipe.rows import dataset_row
+from dcnr.protocol.session.record import Record
 
 STEPS, BATCH, CONTEXT = 300, 2, 40
 GOAL = 1.01

@@ -17,10 +17,10 @@ from statistics import mean
 from typing import Any
 
 from dcnr.cli.show.output import warn
-from dcnr.compute.environment import prepare
+from dcnr.compute.training.environment import prepare
 from dcnr.devtools.bench.harness import Figure, short_figure
 from dcnr.devtools.bench.processes import compute
-from dcnr.runtime.forks import FORK_SERVERS
+from dcnr.runtime.local.forks import FORK_SERVERS
 
 VOCABULARY, CONTEXT = 16_000, 16
 MODEL: dict[str, Any] = {"layers": 1, "dim": 32, "heads": 2, "context": CONTEXT}
@@ -70,9 +70,9 @@ def train(
     prepare(1)
     import numpy as np
 
+    from dcnr.compute.oracle import Trainer
     from dcnr.model import templates
-    from dcnr.oracle import Trainer
-    from dcnr.training.recipe import OPTIMIZERS, Cosine, Recipe
+    from dcnr.model.recipe.recipe import OPTIMIZERS, Cosine, Recipe
 
     class Accident(Trainer):
         """A trainer with a gradient spike in the first microbatch after half of the steps."""

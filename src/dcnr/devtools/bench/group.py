@@ -18,8 +18,8 @@ from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
 from dcnr.devtools.bench.harness import Figure, Testbed, alternate, short_figure, step_speeds, train_gpt
 from dcnr.errors import Unavailable
-from dcnr.runtime.process_worker import PROGRAM
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.driver.process_worker import PROGRAM
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 1024, "context": 128}
 ROWS, MICROBATCHES, STEPS = 4, 8, 3

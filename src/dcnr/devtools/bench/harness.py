@@ -19,13 +19,13 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Any
 
+from dcnr.base.installation import pip_command
 from dcnr.cli.show.output import warn
 from dcnr.devtools.bench.processes import JsonChild, Measurement
 from dcnr.errors import Unavailable
-from dcnr.installation import pip_command
 from dcnr.model import templates
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import StepDone
+from dcnr.protocol.session.events import StepDone
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
@@ -114,7 +114,7 @@ class Testbed(ExitStack):
         return self.enter_context(LocalNetwork(self.folder / name, pnodes, threads, **options))
 
     def client(self, network: LocalNetwork) -> Client:
-        from dcnr.roles.client import connect
+        from dcnr.client.wiring import connect
 
         return self.enter_context(connect(network.address))
 
@@ -125,7 +125,7 @@ class Testbed(ExitStack):
 @contextmanager
 def reopened(home: Path, *arguments: Any, **options: Any) -> Iterator[tuple[LocalNetwork, Client]]:
     """Starts a :class:`LocalNetwork` on a store that may exist, and yields it with a client when its orchestrator has read that store."""
-    from dcnr.roles.client import connect
+    from dcnr.client.wiring import connect
 
     with LocalNetwork(home, *arguments, **options) as local, connect(local.address) as net:
         for _ in range(_READY_POLLS):

@@ -9,10 +9,10 @@ import os
 from collections.abc import Iterator
 from statistics import median
 
-from dcnr.compute.environment import prepare
+from dcnr.compute.training.environment import prepare
 from dcnr.devtools.bench.harness import Figure, alternate, figure
 from dcnr.devtools.bench.processes import compute, peak_bytes, resident_bytes
-from dcnr.runtime.forks import FORK_SERVERS
+from dcnr.runtime.local.forks import FORK_SERVERS
 
 VOCAB, DIM, CONTEXT, ROWS = 32_768, 512, 512, 4
 FORMS = ("written", "run")
@@ -35,10 +35,10 @@ def train_one_step(form: str, rows: int, dim: int) -> Iterator[int]:
     prepare(1)
     import numpy as np
 
+    from dcnr.compute.oracle import Trainer
     from dcnr.model.builder import Graph
+    from dcnr.model.recipe.recipe import Recipe
     from dcnr.model.rewrite import TRAINING
-    from dcnr.oracle import Trainer
-    from dcnr.training.recipe import Recipe
 
     graph = Graph("head")
     hidden = graph.embedder(

@@ -20,12 +20,12 @@ from typing import Any
 
 import psutil
 
+from dcnr.base.platform import processes
+from dcnr.base.platform.cores import usable_cores
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress, train_gpt
 from dcnr.errors import Unavailable
-from dcnr.platform import processes
-from dcnr.platform.cores import usable_cores
 from dcnr.pnode.limits import BUSY_S
-from dcnr.system import settings
+from dcnr.pnode.process import settings
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 1024, "context": 128}
 FOREGROUND_S = 0.9 * BUSY_S

@@ -6,11 +6,11 @@ import time
 
 import numpy as np
 
-from dcnr.kernels.binding import aligned, kernel
-from dcnr.kernels.dots import Prefetcher, dots, most_rows
-from dcnr.kernels.language import Array, Value, Variable, loop
-from dcnr.kernels.program import Program
-from dcnr.kernels.target import NATIVE, find_target
+from dcnr.compute.kernels.binding import aligned, kernel
+from dcnr.compute.kernels.dots import Prefetcher, dots, most_rows
+from dcnr.compute.kernels.language import Array, Value, Variable, loop
+from dcnr.compute.kernels.program import Program
+from dcnr.compute.kernels.target import NATIVE, find_target
 from dcnr.model.weight_formats import PANEL
 
 _LENGTH = 256

@@ -12,14 +12,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from dcnr.base.platform.durable import replace_whole
 from dcnr.client.evaluation.documents import Questioner
 from dcnr.client.evaluation.grading import DECLINED, RIGHT, WRONG
 from dcnr.devtools.bench.documents_questions import UNANSWERABLE, Question, question_sets
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress
 from dcnr.devtools.bench.learning_week import ADAPTER, BASE, Community, running_community
 from dcnr.errors import UsageError
-from dcnr.platform.durable import replace_whole
-from dcnr.training.hyperparameters import FAST, Hyperparameters
+from dcnr.model.recipe.hyperparameters import FAST, Hyperparameters
 
 _CLUB_FILE = "club.json"
 _INSTRUCTED = "base with instructions"

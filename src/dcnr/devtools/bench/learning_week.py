@@ -14,19 +14,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from dcnr.base.platform.cores import physical_cores
 from dcnr.cli.gateway import KEYS
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
 from dcnr.client.community_data import APPROVED_EXAMPLES
 from dcnr.client.evaluation.documents import Questioner
+from dcnr.client.wiring import connect, connect_async
+from dcnr.community.people.examples import RatedExample
 from dcnr.devtools.bench.harness import progress, steps_done
 from dcnr.devtools.bench.versions import RunningVersion, output_of, running_up
 from dcnr.model.lora import LoRA
-from dcnr.people.examples import RatedExample
-from dcnr.platform.cores import physical_cores
 from dcnr.protocol import messages as m
-from dcnr.roles.client import connect, connect_async
-from dcnr.runtime.keys import open_api_keys
+from dcnr.runtime.driver.keys import open_api_keys
 
 BASE, ADAPTER = "base", "adapter"
 """The names of the releases."""

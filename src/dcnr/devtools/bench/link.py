@@ -12,18 +12,18 @@ from typing import Any
 
 import numpy as np
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.devtools.bench.harness import Figure, figure
 from dcnr.errors import Unreachable, UsageError
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId
-from dcnr.machine import TensorRef
-from dcnr.protocol.frames import Direction
+from dcnr.protocol.machine import TensorRef
 from dcnr.protocol.messages import Descriptor, Heartbeat, Message, TensorFrame
-from dcnr.runtime.switch import Switch
-from dcnr.runtime.tensors import CountedTable, NumpyBackend
-from dcnr.transport.grpc.credentials import Security
-from dcnr.transport.grpc.links import LinkHub
-from dcnr.transport.grpc.server import serve
+from dcnr.protocol.messages.frames import Direction
+from dcnr.runtime.driver.tensors import CountedTable, NumpyBackend
+from dcnr.runtime.local.switch import Switch
+from dcnr.runtime.transport.grpc.credentials import Security
+from dcnr.runtime.transport.grpc.links import LinkHub
+from dcnr.runtime.transport.grpc.server import serve
 
 DELAY_S = 0.05
 TENSOR_S = 10.0

@@ -20,11 +20,11 @@ from typing import Any
 
 import psutil
 
+from dcnr.base.platform import processes
 from dcnr.devtools.bench.harness import Figure, Testbed, progress, steps_done, train_gpt
 from dcnr.devtools.bench.processes import cpu_seconds
 from dcnr.errors import Unavailable
-from dcnr.platform import processes
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 192, "heads": 6, "vocab": 1024, "context": 64}
 CHECKPOINT_EVERY = 20

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from dcnr.cli.show.output import warn
-from dcnr.compute.environment import prepare
+from dcnr.compute.training.environment import prepare
 from dcnr.devtools.bench.harness import Figure, Testbed, figure
 from dcnr.devtools.bench.processes import compute
 from dcnr.devtools.bench.tolerance import CLASSES, OLD, PORTABLE, RECORD

@@ -10,25 +10,25 @@ from typing import Any
 
 import numpy as np
 
-from dcnr.compute.backend import TorchBackend, from_array
-from dcnr.compute.state import VNodeState
+from dcnr.community.trust.tolerance import loss_distance, may_be_rounding
+from dcnr.compute.training.backend import TorchBackend, from_array
+from dcnr.compute.training.state import VNodeState
 from dcnr.errors import ComputeError
 from dcnr.ids import DatasetId, SessionId, Sha256
-from dcnr.machine import TensorRef
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.compatibility import recorded
 from dcnr.model.graph import canonical_json
 from dcnr.model.lora import LoRA
+from dcnr.model.recipe.recipe import MIXED, AdamW, Constant, Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.pnode.data_parallel import tasks as t
-from dcnr.roles.gpu import GpuProcess
-from dcnr.runtime.tensors import CountedTable
-from dcnr.session.record import Record
-from dcnr.system.home import HomeObjects
-from dcnr.training.recipe import MIXED, AdamW, Constant, Recipe
-from dcnr.trust.tolerance import loss_distance, may_be_rounding
-from dcnr.workers.data_parallel.executor import ModelExecutor
+from dcnr.pnode.process.gpu import GpuProcess
+from dcnr.pnode.workers.data_parallel.executor import ModelExecutor
+from dcnr.protocol.machine import TensorRef
+from dcnr.protocol.session.record import Record
+from dcnr.runtime.driver.tensors import CountedTable
+from dcnr.runtime.home.home import HomeObjects
 
 SUMS = (0,), (1,), (2, 3), (4, 5, 6, 7)
 """The microbatches of each audited sum of a step."""

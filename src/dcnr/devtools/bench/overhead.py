@@ -11,7 +11,7 @@ from statistics import median
 
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Run
-from dcnr.data.text import python_corpus
+from dcnr.compute.datasets.text import python_corpus
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress, steps_done
 from dcnr.devtools.bench.processes import cpu_seconds
 from dcnr.devtools.faults.demo import PNODES, train

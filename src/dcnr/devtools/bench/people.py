@@ -16,17 +16,17 @@ from statistics import median
 from dcnr.client import community_data, fitting, numbering
 from dcnr.client.connect import AsyncClient
 from dcnr.client.ports import ReadOptions
+from dcnr.client.pretrained import pretrained
+from dcnr.client.wiring import TOOLKIT, connect, connect_async
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.people.log import Entry, text_key
+from dcnr.community.people.submissions import Submissions
 from dcnr.devtools.bench.harness import Figure, Testbed, figure
 from dcnr.devtools.bench.processes import peak_bytes
 from dcnr.errors import Unavailable
 from dcnr.model.graph import json_bytes
-from dcnr.people.examples import RatedExample
-from dcnr.people.log import Entry, text_key
-from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
-from dcnr.roles.client import TOOLKIT, connect, connect_async
-from dcnr.roles.pretrained import pretrained
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 SIZES = (10_000, 100_000)

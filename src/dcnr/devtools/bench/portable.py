@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from dcnr.compute.environment import prepare
+from dcnr.compute.training.environment import prepare
 from dcnr.devtools.bench.harness import Figure, Testbed, alternate, random_tokens, ratio
 from dcnr.devtools.bench.processes import replies
 from dcnr.model import templates
@@ -44,8 +44,8 @@ def measure(rounds: int) -> list[Figure]:
 def _train(portable: bool) -> Iterator[float | str]:
     """In a child process: reply to each request with the seconds of one step, or with the hash of the model that is compared."""
     prepare(1, portable=portable)
-    from dcnr.oracle import Trainer
-    from dcnr.training.recipe import Recipe
+    from dcnr.compute.oracle import Trainer
+    from dcnr.model.recipe.recipe import Recipe
 
     trainer = Trainer(
         templates.gpt(**MODEL),
@@ -62,8 +62,8 @@ def _train(portable: bool) -> Iterator[float | str]:
 
 
 def _trained_state_sha256() -> str:
-    from dcnr.oracle import Trainer
-    from dcnr.training.recipe import PORTABLE, AdamW, Recipe
+    from dcnr.compute.oracle import Trainer
+    from dcnr.model.recipe.recipe import PORTABLE, AdamW, Recipe
 
     trainer = Trainer(
         templates.gpt(**COMPARED),

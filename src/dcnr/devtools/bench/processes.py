@@ -19,9 +19,9 @@ from typing import Any, Self
 
 import psutil
 
-from dcnr.compute.environment import prepare
+from dcnr.base.platform import machine
+from dcnr.compute.training.environment import prepare
 from dcnr.errors import ComputeError
-from dcnr.platform import machine
 
 Measurement = Callable[..., Iterable[Any] | None]
 """A function that runs in a child process."""
@@ -46,7 +46,7 @@ def compute(
     kernels: Mapping[str, str] | None = None,
 ) -> Iterator[Any]:
     """Run a function in a process with the settings of a numeric class, and yield its values. ``kernels``: more environment variables."""
-    from dcnr.roles.compute_child import run_child
+    from dcnr.runtime.process.compute_child import run_child
 
     return run_child(__name__, _arguments(function, arguments), threads, portable, kernels)
 

@@ -18,20 +18,20 @@ from itertools import pairwise
 from statistics import median
 from typing import Any
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client, Run
-from dcnr.config import LIMITS
 from dcnr.devtools.bench.harness import Figure, Testbed, alternate, figure, progress, random_tokens, ratio
 from dcnr.devtools.faults.demo_run import EventQueue, SessionEnded
 from dcnr.errors import ComputeError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
-from dcnr.runtime.restarting import Restarter
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import CheckpointCommitted, RecoveryPhase, SessionEvent, StepDone
-from dcnr.session.log import Entry, Kind
-from dcnr.store.opening import open_store
+from dcnr.protocol.session.events import CheckpointCommitted, RecoveryPhase, SessionEvent, StepDone
+from dcnr.protocol.session.log import Entry, Kind
+from dcnr.runtime.local.restarting import Restarter
+from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.store.opening import open_store
 
 PNODES = 3
 ORCHESTRATORS = 2

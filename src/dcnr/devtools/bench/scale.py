@@ -12,21 +12,21 @@ from dataclasses import replace
 from statistics import median
 from typing import Any
 
+from dcnr.cli.planning.candidates import as_candidate
+from dcnr.cli.planning.forecast import placement_problem
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
-from dcnr.data.text import python_corpus
+from dcnr.compute.datasets.text import python_corpus
 from dcnr.devtools.bench import scale_home_links, scale_simulated
 from dcnr.devtools.bench.harness import Figure, Testbed, alternate, figure, step_speeds
 from dcnr.errors import NoCapacity
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
+from dcnr.model.recipe.recipe import AdamW, Constant, Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.placement.data_parallel import step_estimator
-from dcnr.planning.candidates import as_candidate
-from dcnr.planning.forecast import placement_problem
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.runtime.switch import Switch
-from dcnr.training.recipe import AdamW, Constant, Recipe
+from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.switch import Switch
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 4096, "context": 128}
 ROWS = 8

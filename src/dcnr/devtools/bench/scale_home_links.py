@@ -19,8 +19,8 @@ from dcnr.devtools.sim.bandwidth import Bandwidth
 from dcnr.devtools.sim.scale import ScaleSetting, ScaleWorld
 from dcnr.errors import UsageError
 from dcnr.model.lora import INT8, LoRA
-from dcnr.training.hyperparameters import FAST, HOME, with_home_links
-from dcnr.training.recipe import Muon
+from dcnr.model.recipe.hyperparameters import FAST, HOME, with_home_links
+from dcnr.model.recipe.recipe import Muon
 
 CASES = "laptops", "community", "gpt"
 GOALS = {"laptops": 5.5, "community": 3.5, "gpt": 20.0}

@@ -7,18 +7,18 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+from dcnr.base.limits import LIMITS
+from dcnr.cli.planning.inputs import PlannedData, PlannedModel, planned_recipe
+from dcnr.cli.planning.session import session_forecast
+from dcnr.cli.planning.training import plan_recipe
 from dcnr.client.train_options import TrainOptions
-from dcnr.config import LIMITS
 from dcnr.devtools.bench import scale_simulated as scenario
 from dcnr.devtools.bench.harness import Figure
 from dcnr.devtools.sim.scale import ScaleSetting, ScaleWorld
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.lora import INT8, LoRA
-from dcnr.planning.inputs import PlannedData, PlannedModel, planned_recipe
-from dcnr.planning.session import session_forecast
-from dcnr.planning.training import plan_recipe
-from dcnr.training.defaults import DataSize
+from dcnr.model.recipe.defaults import DataSize
 
 CONFIG: dict[str, Any] = {
     "model_type": "llama",

@@ -9,13 +9,13 @@ from dataclasses import replace
 from statistics import fmean
 from typing import Any
 
+from dcnr.compute.formats import read_definition
 from dcnr.devtools.bench import scale_laptops
 from dcnr.devtools.bench import scale_simulated as scenario
 from dcnr.devtools.bench.harness import Figure, Testbed
 from dcnr.devtools.bench.scale_simulated import TRUSTED_EVERY
 from dcnr.devtools.sim.scale import ScaleSetting
 from dcnr.errors import UsageError
-from dcnr.huggingface import read_definition
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.lora import INT8, LoRA

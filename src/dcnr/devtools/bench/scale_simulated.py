@@ -17,8 +17,8 @@ from dcnr.devtools.sim.cost_model import SUM, UPDATE
 from dcnr.devtools.sim.scale import ScaleResult, ScaleSetting, ScaleWorld
 from dcnr.model import templates
 from dcnr.model.lora import FLOAT32
+from dcnr.model.recipe.recipe import MIXED, Recipe
 from dcnr.orchestrator.placement.data_parallel import StepEstimate, step_estimator
-from dcnr.training.recipe import MIXED, Recipe
 
 MODEL: dict[str, Any] = {"layers": 12, "dim": 768, "heads": 12, "vocab": 50_304, "context": 1024}
 BATCH = 512

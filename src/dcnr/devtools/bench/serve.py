@@ -13,8 +13,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from dcnr.base.installation import pip_command
+from dcnr.cli.planning.recommended import FOR_DOCUMENTS
 from dcnr.cli.show.output import warn
-from dcnr.compute.environment import variables
+from dcnr.compute.formats import read_pretrained
+from dcnr.compute.inference.compiler import Backend
+from dcnr.compute.training.environment import variables
 from dcnr.devtools.bench import (
     serve_adapters,
     serve_cases,
@@ -31,12 +35,8 @@ from dcnr.devtools.bench.serve_arm import ARM, measure_arm
 from dcnr.devtools.bench.serve_engines import DcnrEngine, Engine, GatewayEngine, TransformersEngine, read_bandwidth
 from dcnr.devtools.bench.serve_models import PUBLISHED, BenchModel, model_folder, open_model
 from dcnr.errors import Unavailable, UsageError
-from dcnr.huggingface import read_pretrained
-from dcnr.inference.compiler import Backend
-from dcnr.installation import pip_command
 from dcnr.model.inference_memory import kv_capacity
-from dcnr.planning.recommended import FOR_DOCUMENTS
-from dcnr.roles.serving import chosen_backend
+from dcnr.pnode.process.serving import chosen_backend
 
 THREADS: Final = 2
 STEPS: Final[Mapping[int, int]] = {1: 32, 4: 16, 16: 8}

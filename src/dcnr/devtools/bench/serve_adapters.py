@@ -12,23 +12,23 @@ from typing import Final
 import numpy as np
 import psutil
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli.show.output import warn
 from dcnr.client.inference import Answers
 from dcnr.client.ports import Pretrained
-from dcnr.config import LIMITS
+from dcnr.client.wiring import connect_async
+from dcnr.compute.formats.adapters import AdapterFolder, read_adapter, write_adapter
+from dcnr.compute.formats.model_card import Provenance
+from dcnr.compute.kernels.binding import NDArray
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, progress
-from dcnr.huggingface.adapters import AdapterFolder, read_adapter, write_adapter
-from dcnr.huggingface.model_card import Provenance
 from dcnr.ids import VNodeId
-from dcnr.kernels.binding import NDArray
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.lora import INT8, LoRA
 from dcnr.model.network import Network
+from dcnr.model.recipe.release_metadata import ADAPTER, MERGED, UNMERGED
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.roles.client import connect_async
-from dcnr.runtime.supervisor import Child, LocalNetwork
-from dcnr.training.release_metadata import ADAPTER, MERGED, UNMERGED
+from dcnr.runtime.local.supervisor import Child, LocalNetwork
 
 _FIRST: Final = "first"
 _FORMS: Final = {_FIRST: UNMERGED, UNMERGED: UNMERGED, MERGED: MERGED}

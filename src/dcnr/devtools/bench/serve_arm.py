@@ -13,12 +13,12 @@ from collections.abc import Iterator
 from itertools import product
 from typing import Final
 
+from dcnr.compute.kernels import block_linear, linear
+from dcnr.compute.kernels.binding import enter
+from dcnr.compute.kernels.language import I64, Value, constant, trace
+from dcnr.compute.kernels.target import DOTPROD, I8MM, NATIVE, Target, arm_target, find_target, optimize
 from dcnr.devtools.bench.harness import Figure, figure
 from dcnr.errors import Unavailable
-from dcnr.kernels import block_linear, linear
-from dcnr.kernels.binding import enter
-from dcnr.kernels.language import I64, Value, constant, trace
-from dcnr.kernels.target import DOTPROD, I8MM, NATIVE, Target, arm_target, find_target, optimize
 from dcnr.model.tensor_types import TENSOR_TYPES
 
 ARM: Final = "arm"

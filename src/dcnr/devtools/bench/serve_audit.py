@@ -12,22 +12,22 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from dcnr.client.ports import Pretrained
+from dcnr.community.trust.responses import ResponseReceipt
+from dcnr.compute.inference.model_runner import Batch, load
+from dcnr.compute.inference.sampler import sampling_query
+from dcnr.compute.inference.streamed_model import StreamedModel
+from dcnr.compute.kernels.program import Program
 from dcnr.devtools.bench.harness import Figure, Testbed, alternate, figure, ratio
 from dcnr.devtools.bench.processes import peak_bytes, replies
 from dcnr.errors import ComputeError, Unavailable
 from dcnr.ids import PeerId, sha256_of
-from dcnr.inference.model_runner import Batch, load
-from dcnr.inference.sampler import sampling_query
-from dcnr.inference.streamed_model import StreamedModel
-from dcnr.inference_types import Ask, Sampling
-from dcnr.kernels.program import Program
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, from_canonical_json
 from dcnr.model.inference_memory import kv_capacity
+from dcnr.model.requests import Ask, Sampling
 from dcnr.model.rewrite import TRAINING
-from dcnr.roles.serving import chosen_backend
-from dcnr.trust.responses import ResponseReceipt
-from dcnr.workers.serving.auditor import Auditor
+from dcnr.pnode.process.serving import chosen_backend
+from dcnr.pnode.workers.serving.auditor import Auditor
 
 RESPONSES, PROMPT_TOKENS, TOKENS = 8, 400, 500
 STREAMED, RESIDENT = "streamed", "in memory"

@@ -10,6 +10,7 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from dcnr.compute.formats import read_pretrained
 from dcnr.devtools.bench.harness import Figure, Testbed
 from dcnr.devtools.bench.serve_drafts import answer, drafts, overhead, stages
 from dcnr.devtools.bench.serve_models import model_folder, open_gguf
@@ -19,7 +20,6 @@ from dcnr.devtools.bench.serve_signing import signing
 from dcnr.devtools.bench.serve_validation import MODEL as VALIDATED_MODEL
 from dcnr.devtools.bench.serve_validation import validation
 from dcnr.errors import ComputeError, DCNRError
-from dcnr.huggingface import read_pretrained
 
 MODEL: Final = "HuggingFaceTB/SmolLM2-1.7B-Instruct"
 CASES: Final = {case.__name__: case for case in (prefill, drafts, overhead, stages, turns, up, signing, validation)}

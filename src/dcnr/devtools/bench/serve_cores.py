@@ -18,15 +18,15 @@ from unittest.mock import patch
 
 import numpy as np
 
+from dcnr.compute.inference.compiler import Backend
+from dcnr.compute.kernels import program
+from dcnr.compute.kernels.binding import Call
+from dcnr.compute.kernels.language import I32, I64, SCRATCH, Array, Value, emit, intrinsic, repeat, trace, when
+from dcnr.compute.kernels.target import Target, compile_function
 from dcnr.devtools.bench.harness import Figure, Testbed, alternate, figure, paired_ratio
 from dcnr.devtools.bench.serve_engines import DcnrEngine
 from dcnr.devtools.bench.serve_models import BenchModel, open_model
 from dcnr.errors import UsageError
-from dcnr.inference.compiler import Backend
-from dcnr.kernels import program
-from dcnr.kernels.binding import Call
-from dcnr.kernels.language import I32, I64, SCRATCH, Array, Value, emit, intrinsic, repeat, trace, when
-from dcnr.kernels.target import Target, compile_function
 from dcnr.model.inference_memory import kv_capacity
 
 CASE: Final = "cores"

@@ -14,7 +14,7 @@ from dcnr.devtools.bench.harness import Figure, figure, paired_ratio, require
 from dcnr.devtools.bench.serve_llama_cpp import LookupEngine
 from dcnr.devtools.bench.serve_load import NAME
 from dcnr.devtools.bench.serve_pools import Pools, prompts_of, require_equal, respond
-from dcnr.roles.text_models import TextModel
+from dcnr.gateway.text_models import TextModel
 
 REPEATING: Final = ("documents", "summaries", "corrections")
 FREE: Final = ("emails", "poems", "code")

@@ -13,21 +13,21 @@ from typing import Any, Final, Protocol
 
 import numpy as np
 
+from dcnr.cli.planning.suggestions import token_bytes
+from dcnr.compute.inference.adapters import read_adapter
+from dcnr.compute.inference.compiler import Backend
+from dcnr.compute.inference.decoder import Decoder
+from dcnr.compute.kernels.binding import aligned, kernel
+from dcnr.compute.kernels.language import I64, LANES, Array, Value, Variable, loop, prefetch, zeros
+from dcnr.compute.kernels.packing import CacheFile
+from dcnr.compute.kernels.program import Program
 from dcnr.devtools.bench.serve_load import complete, connected, stream
 from dcnr.devtools.bench.serve_models import BenchModel
 from dcnr.errors import ComputeError
-from dcnr.inference.adapters import read_adapter
-from dcnr.inference.compiler import Backend
-from dcnr.inference.decoder import Decoder
-from dcnr.kernels.binding import aligned, kernel
-from dcnr.kernels.language import I64, LANES, Array, Value, Variable, loop, prefetch, zeros
-from dcnr.kernels.packing import CacheFile
-from dcnr.kernels.program import Program
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.planning.suggestions import token_bytes
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 _STREAMS: Final = (1, 2, 4, 8)
 _GATEWAY_STEPS: Final = 4
@@ -118,7 +118,7 @@ class TransformersEngine:
     """``transformers``' ``generate`` in float32, with its default KV cache and random weights."""
 
     def __init__(self, config: Mapping[str, Any], threads: int) -> None:
-        from dcnr.compute.environment import prepare
+        from dcnr.compute.training.environment import prepare
 
         prepare(threads)
         import torch

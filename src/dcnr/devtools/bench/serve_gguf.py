@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from dcnr.client.ports import Pretrained
-from dcnr.compute.environment import variables
+from dcnr.compute.training.environment import variables
 from dcnr.devtools.bench import serve, serve_audit, serve_cases, serve_llama_cpp, serve_load, serve_quality
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, require
 from dcnr.devtools.bench.processes import compute, peak_bytes

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from dcnr.compute.formats import read_pretrained
 from dcnr.devtools.bench.documents_questions import question_sets
 from dcnr.devtools.bench.harness import Figure, require
 from dcnr.devtools.bench.serve_cases import MODEL
@@ -14,7 +15,6 @@ from dcnr.devtools.bench.serve_llama_server import against_llama_server
 from dcnr.devtools.bench.serve_models import RANDOM, BenchModel, model_folder, open_model
 from dcnr.devtools.bench.serve_simulated_gpu import SMALL, constant_model, first_token, sampling
 from dcnr.errors import UsageError
-from dcnr.huggingface import read_pretrained
 
 CASES: Final = ("llama-server", "sampling", "gpu-question", "agreement")
 _COMPARED_MODEL: Final = "HuggingFaceTB/SmolLM3-3B"

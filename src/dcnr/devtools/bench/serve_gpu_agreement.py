@@ -16,20 +16,20 @@ from typing import Any, Final
 import numpy as np
 
 from dcnr.cli.show.output import warn
-from dcnr.data.text.tokenizer import load_tokenizer
+from dcnr.compute.datasets.text.tokenizer import load_tokenizer
+from dcnr.compute.inference.model_runner import ModelRunner, load
+from dcnr.compute.inference.streamed_model import StreamedModel
+from dcnr.compute.llama_cpp.admission import GpuModel
+from dcnr.compute.llama_cpp.comparison import TOLERANCE, Observed, Trace, median_errors
+from dcnr.compute.llama_cpp.devices import EMULATED
+from dcnr.compute.llama_cpp.gguf_cache import model_file
+from dcnr.compute.llama_cpp.process import GpuProcess
+from dcnr.compute.llm.model_files import open_model
 from dcnr.devtools.bench.harness import Figure, Testbed, figure
-from dcnr.gpu_serving.admission import GpuModel
-from dcnr.gpu_serving.comparison import TOLERANCE, Observed, Trace, median_errors
-from dcnr.gpu_serving.devices import EMULATED
-from dcnr.gpu_serving.gguf_cache import model_file
-from dcnr.gpu_serving.process import GpuProcess
-from dcnr.inference.model_runner import ModelRunner, load
-from dcnr.inference.streamed_model import StreamedModel
-from dcnr.llm.model_files import open_model
 from dcnr.model.lora import INT8
 from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING
-from dcnr.roles.serving import chosen_backend
+from dcnr.pnode.process.serving import chosen_backend
 
 PROMPTS: Final = 30
 _PROMPT_TOKENS: Final = 48

@@ -12,14 +12,14 @@ from http.client import HTTPConnection
 from typing import Any, Final, NamedTuple
 from unittest.mock import patch
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.client.wiring import connect
+from dcnr.compute.llama_cpp.devices import EMULATED
+from dcnr.compute.llama_cpp.installation import find_installation
 from dcnr.devtools.bench.harness import Testbed
 from dcnr.devtools.bench.serve_load import NAME, connected
 from dcnr.errors import ComputeError
-from dcnr.gpu_serving.devices import EMULATED
-from dcnr.gpu_serving.installation import find_installation
-from dcnr.roles.client import connect
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 THREADS: Final = 2
 POLL_S: Final = 1.0

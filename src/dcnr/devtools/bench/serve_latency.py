@@ -10,9 +10,10 @@ from contextlib import AsyncExitStack, ExitStack, aclosing
 from statistics import median
 from typing import Final
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli.show.output import warn
 from dcnr.client.inference import Answers
-from dcnr.config import LIMITS
+from dcnr.client.wiring import connect_async
 from dcnr.devtools.bench.harness import Figure, figure, paired_ratio, progress
 from dcnr.devtools.bench.serve_load import NAME, PROMPT, complete, connected, loaded, serving
 from dcnr.errors import ComputeError
@@ -23,9 +24,8 @@ from dcnr.model.graph import Definition
 from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.inference.splitting import layout_of
-from dcnr.roles.client import connect_async
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import StepDone
+from dcnr.protocol.session.events import StepDone
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 THREADS: Final = 2
 """Number of threads with which the PNode trains."""

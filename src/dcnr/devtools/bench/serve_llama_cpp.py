@@ -16,7 +16,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
-from dcnr.data.text import load_tokenizer
+from dcnr.compute.datasets.text import load_tokenizer
 from dcnr.devtools.bench.serve_models import BenchModel
 from dcnr.errors import ComputeError
 from dcnr.model.analysis import analyse
@@ -147,7 +147,7 @@ class LookupEngine:
 
 
 def write_model(path: Path, model: BenchModel) -> None:
-    from dcnr.huggingface.gguf.file import GgufModel
+    from dcnr.compute.formats.gguf.file import GgufModel
 
     def parameters(vnode: str) -> dict[str, Any]:
         prefix = f"{vnode}."

@@ -16,14 +16,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, Final
 
+from dcnr.compute.llama_cpp.admission import RACE_VARIABLE
+from dcnr.compute.llama_cpp.installation import find_installation
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, progress
 from dcnr.devtools.bench.serve_gpu_network import POLL_S, THREADS, Reply, accepted_drafts, ask, await_gpu, gpu_network
 from dcnr.devtools.bench.serve_llama_cpp import write_model
 from dcnr.devtools.bench.serve_load import NAME
 from dcnr.devtools.bench.serve_models import BenchModel
 from dcnr.errors import ComputeError, Unavailable
-from dcnr.gpu_serving.admission import RACE_VARIABLE
-from dcnr.gpu_serving.installation import find_installation
 
 GOAL: Final = 0.95
 WORKLOADS: Final[Mapping[str, tuple[int, int, int]]] = {

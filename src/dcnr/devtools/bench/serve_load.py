@@ -19,22 +19,22 @@ from typing import Any, Final
 import numpy as np
 import psutil
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli.show.output import warn
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers
 from dcnr.client.ports import Pretrained
-from dcnr.config import LIMITS
-from dcnr.data.text.tokenizer import byte_tokenizer
+from dcnr.client.wiring import connect, connect_async
+from dcnr.compute.datasets.text.tokenizer import byte_tokenizer
+from dcnr.compute.formats.importing import ModelDescription, weight_object
 from dcnr.devtools.bench.harness import Figure, Testbed, figure
 from dcnr.errors import ComputeError
-from dcnr.huggingface.importing import ModelDescription, weight_object
 from dcnr.ids import VNodeId
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.rewrite import TRAINING, rewritten
-from dcnr.roles.client import connect, connect_async
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 NAME: Final = "benchmark"
 PROMPT: Final = tuple(range(20, 36))
@@ -45,7 +45,7 @@ GROWTH_GOAL_BYTES: Final = 1_000
 """Allowed memory growth per request. A gateway may serve a million requests a day."""
 CONCURRENCY: Final = 8
 SAMPLES: Final = 10
-SERVING: Final = "dcnr.roles.serving"
+SERVING: Final = "dcnr.pnode.process.serving"
 STREAMS: Final = 200
 STREAM_TOKENS: Final = 100
 PATIENCE_S: Final = 300.0

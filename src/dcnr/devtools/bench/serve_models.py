@@ -9,13 +9,13 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from dcnr.compute.formats import hub, read_pretrained
+from dcnr.compute.formats.decoder import build
+from dcnr.compute.formats.families import family_of
+from dcnr.compute.inference.stored_weights import StoredWeights
+from dcnr.compute.kernels.binding import NDArray
+from dcnr.compute.kernels.matrix import Parameter
 from dcnr.devtools.bench.serve_load import RandomModel
-from dcnr.huggingface import hub, read_pretrained
-from dcnr.huggingface.decoder import build
-from dcnr.huggingface.families import family_of
-from dcnr.inference.stored_weights import StoredWeights
-from dcnr.kernels.binding import NDArray
-from dcnr.kernels.matrix import Parameter
 from dcnr.model.analysis import analyse
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
@@ -89,8 +89,10 @@ def model_folder(name: str) -> Path:
 
 
 def open_gguf(file: Path) -> BenchModel:
-    from dcnr.huggingface.gguf.importing import read_gguf  # These need the package gguf, unlike the other benchmarks.
-    from dcnr.huggingface.gguf.sources import on_disk
+    from dcnr.compute.formats.gguf.importing import (
+        read_gguf,  # These need the package gguf, unlike the other benchmarks.
+    )
+    from dcnr.compute.formats.gguf.sources import on_disk
 
     return BenchModel({}, read_gguf(on_disk(file)).fetched(), file)
 

@@ -17,22 +17,22 @@ from typing import Final
 
 import psutil
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli.show.output import warn
 from dcnr.client.inference import Answers
 from dcnr.client.ports import Pretrained
-from dcnr.completions.request import CompletionParams
-from dcnr.completions.sandboxes.chat_templates import ChatTemplates
-from dcnr.config import LIMITS
+from dcnr.client.wiring import connect_async
+from dcnr.compute.completions.request import CompletionParams
+from dcnr.compute.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.devtools.bench.harness import reopened
 from dcnr.devtools.bench.serve_latency import stage_memory
 from dcnr.devtools.bench.serve_load import NAME, loaded
 from dcnr.documents.content.passages import Passage
 from dcnr.documents.grounding.prompt import Excerpt, Setting, with_excerpts, with_setting
 from dcnr.errors import ComputeError
-from dcnr.inference_types import Sampling
-from dcnr.roles.client import connect_async
-from dcnr.roles.text_models import TextModel, TextModels
-from dcnr.runtime.switch import Switch
+from dcnr.gateway.text_models import TextModel, TextModels
+from dcnr.model.requests import Sampling
+from dcnr.runtime.local.switch import Switch
 
 PROMPTS: Final = tomllib.loads(files(__package__).joinpath("serve_prompts.toml").read_text("utf-8"))
 _SETTING: Final = Setting("Riverside Rowing Club", "2025-05-12")

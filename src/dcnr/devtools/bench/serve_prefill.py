@@ -12,16 +12,16 @@ from dataclasses import replace
 from statistics import mean, median
 from typing import Final
 
-from dcnr.data.text import load_tokenizer
+from dcnr.compute.datasets.text import load_tokenizer
 from dcnr.devtools.bench.harness import Figure, figure, paired_ratio
 from dcnr.devtools.bench.serve_load import NAME, PATIENCE_S, PROMPT, complete
 from dcnr.devtools.bench.serve_pools import PROMPTS, Pools, require_equal, respond
 from dcnr.devtools.bench.versions import running_up
+from dcnr.gateway.text_models import TextModels
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.inference.latency import StageSpeed, predict
 from dcnr.orchestrator.inference.splitting import layout_of
-from dcnr.roles.text_models import TextModels
 
 GOALS: Final = {250: 1.5, 1000: 1.75}
 """Goals for the speedup of two PNodes, by prompt length."""

@@ -15,12 +15,12 @@ from typing import Any, Final
 import numpy as np
 
 from dcnr.cli.show.output import warn
-from dcnr.data.text import load_tokenizer
+from dcnr.compute.datasets.text import load_tokenizer
+from dcnr.compute.inference.decoder import Decoder
 from dcnr.devtools.bench import serve_llama_cpp
 from dcnr.devtools.bench.harness import Figure, figure
 from dcnr.devtools.bench.serve_models import BenchModel
-from dcnr.inference.decoder import Decoder
-from dcnr.roles.serving import chosen_backend
+from dcnr.pnode.process.serving import chosen_backend
 
 TEXTS, LENGTH, TOP = 6, 512, 100
 PERPLEXITY_GOAL: Final = 0.005

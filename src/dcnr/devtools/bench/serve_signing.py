@@ -14,22 +14,22 @@ from itertools import pairwise
 from statistics import median
 from typing import Final
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.community.trust.responses import ANSWER, ResponseReceipt, streamed_receipt
+from dcnr.community.trust.signatures import peer_of, sign
+from dcnr.community.trust.stages import Pipeline
+from dcnr.compute.inference.decoder import Decoder
+from dcnr.compute.inference.engine import Engine
+from dcnr.compute.inference.model_runner import Batch, ModelRunner
 from dcnr.devtools.bench.harness import Figure, figure
 from dcnr.devtools.bench.serve_models import BenchModel
 from dcnr.devtools.bench.serve_pools import Pools
-from dcnr.inference.decoder import Decoder
-from dcnr.inference.engine import Engine
-from dcnr.inference.model_runner import Batch, ModelRunner
-from dcnr.inference_types import Ask, Sampling
+from dcnr.model.requests import Ask, Sampling
 from dcnr.orchestrator.inference.splitting import layout_of
-from dcnr.protocol.inference import Replica
-from dcnr.runtime.keys import PrivateKey, verify
-from dcnr.trust.responses import ANSWER, ResponseReceipt, streamed_receipt
-from dcnr.trust.signatures import peer_of, sign
-from dcnr.trust.stages import Pipeline
-from dcnr.workers.serving.signing_stage import SigningStage
-from dcnr.workers.serving.stage import Activations, Stage, StageOutput
+from dcnr.pnode.workers.serving.signing_stage import SigningStage
+from dcnr.pnode.workers.serving.stage import Activations, Stage, StageOutput
+from dcnr.protocol.messages.inference import Replica
+from dcnr.runtime.driver.keys import PrivateKey, verify
 
 STAGES, SLOTS, PROMPT_TOKENS, TOKENS, GOAL = 3, 16, 200, 16, 0.03
 _CONTEXT: Final = 256

@@ -13,6 +13,9 @@ from typing import Any, Final
 import numpy as np
 
 from dcnr.client.evaluation.documents import Questioner
+from dcnr.compute.formats.importing import ModelDescription, weight_object
+from dcnr.compute.llama_cpp.admission import RACE_VARIABLE
+from dcnr.compute.llama_cpp.process import PROGRAM_VARIABLE
 from dcnr.devtools.bench.documents_questions import Question, QuestionSet
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress
 from dcnr.devtools.bench.serve_gpu_network import Reply, accepted_drafts, ask, await_gpu, gpu_network
@@ -21,9 +24,6 @@ from dcnr.devtools.bench.serve_models import BenchModel, random_model
 from dcnr.devtools.bench.simulated_gpu import SPEEDS_VARIABLE, SimulatedGpu
 from dcnr.devtools.bench.versions import RunningVersion
 from dcnr.errors import ComputeError
-from dcnr.gpu_serving.admission import RACE_VARIABLE
-from dcnr.gpu_serving.process import PROGRAM_VARIABLE
-from dcnr.huggingface.importing import ModelDescription, weight_object
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import TRAINING, rewritten

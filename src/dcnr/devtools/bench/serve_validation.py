@@ -11,17 +11,17 @@ from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack
 from typing import Final
 
+from dcnr.base.limits import LIMITS
 from dcnr.client.inference import Answers
-from dcnr.completions.sandboxes.chat_templates import ChatTemplates
-from dcnr.config import LIMITS
+from dcnr.client.wiring import connect_async
+from dcnr.community.trust.readers import Audience, Privacy
+from dcnr.compute.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, progress
 from dcnr.devtools.bench.serve_load import NAME
 from dcnr.devtools.bench.serve_pools import Pools, TimedResponse, pin, prompts_of, require_equal, respond
 from dcnr.errors import ComputeError
+from dcnr.gateway.text_models import TextModel, TextModels
 from dcnr.ids import PeerId
-from dcnr.roles.client import connect_async
-from dcnr.roles.text_models import TextModel, TextModels
-from dcnr.trust.readers import Audience, Privacy
 
 MODEL: Final = "HuggingFaceTB/SmolLM2-135M-Instruct"
 TOKENS: Final = 100

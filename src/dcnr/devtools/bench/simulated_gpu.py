@@ -11,10 +11,10 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from dcnr.gpu_serving.batches import Row
-from dcnr.gpu_serving.decoder_process import serve
-from dcnr.gpu_serving.devices import EMULATED, Device
-from dcnr.gpu_serving.llama_model import LlamaModel, Step
+from dcnr.compute.llama_cpp.batches import Row
+from dcnr.compute.llama_cpp.decoder_process import serve
+from dcnr.compute.llama_cpp.devices import EMULATED, Device
+from dcnr.compute.llama_cpp.llama_model import LlamaModel, Step
 
 SPEEDS_VARIABLE: Final = "SIMULATED_GPU_SPEEDS"
 """Environment variable with the tokens per second of prefill and decoding, as in ``2403,73``. ``inf`` takes no time."""

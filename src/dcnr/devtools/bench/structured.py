@@ -13,7 +13,7 @@ from dcnr.devtools.bench.harness import Figure, figure
 from dcnr.devtools.bench.serve_load import NAME, connected, serving
 from dcnr.devtools.bench.serve_models import open_model
 from dcnr.errors import ComputeError
-from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 MODEL: Final = "smollm2-135m"
 TOKENS: Final = 96

@@ -21,21 +21,21 @@ from typing import Any
 import grpc
 import numpy as np
 
+from dcnr.base.limits import LIMITS
+from dcnr.base.platform import allocator
 from dcnr.cli.show.output import say
 from dcnr.client.blocking import Client, Run
-from dcnr.config import LIMITS
+from dcnr.community.membership.identity import TLS_NAME, peer_of
+from dcnr.community.trust.charter import Charter, id_of
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, short_figure, steps_done, train_gpt
 from dcnr.devtools.bench.link import LinkEnd
-from dcnr.membership.identity import TLS_NAME, peer_of
-from dcnr.platform import allocator
 from dcnr.protocol.messages import Heartbeat
-from dcnr.roles.joining import open_community, record_of
-from dcnr.runtime.keys import open_certificate, open_key
-from dcnr.system.charter_files import open_envelope, seal
-from dcnr.transport.grpc import transport
-from dcnr.transport.grpc.credentials import Security
-from dcnr.transport.grpc.server import serve
-from dcnr.trust.charter import Charter, id_of
+from dcnr.runtime.driver.keys import open_certificate, open_key
+from dcnr.runtime.home.charter_files import open_envelope, seal
+from dcnr.runtime.process.joining import open_community, record_of
+from dcnr.runtime.transport.grpc import transport
+from dcnr.runtime.transport.grpc.credentials import Security
+from dcnr.runtime.transport.grpc.server import serve
 
 ENDS = ("near", "far")
 TENSOR_BYTES = 64 << 20

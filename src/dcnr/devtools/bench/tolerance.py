@@ -12,12 +12,12 @@ from pathlib import Path
 from statistics import fmean, variance
 from typing import Any
 
-from dcnr.compute.environment import prepare
+from dcnr.compute.training.environment import prepare
 from dcnr.devtools.bench.harness import Figure, Testbed, short_figure
 from dcnr.devtools.bench.processes import compute
 from dcnr.model import templates
 from dcnr.model.builder import Graph
-from dcnr.runtime.forks import FORK_SERVERS
+from dcnr.runtime.local.forks import FORK_SERVERS
 
 RECORD, PORTABLE, OLD, WIDER = "record", "portable", "SSE4.1", "a higher precision"
 CLASSES: Mapping[str, Mapping[str, str]] = {

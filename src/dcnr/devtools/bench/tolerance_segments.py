@@ -10,19 +10,19 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from dcnr.compute.backend import DTYPES, NAMES, canonical, from_array, view
-from dcnr.compute.segment_program import SegmentProgram
-from dcnr.compute.state import VNodeState
-from dcnr.compute.whole_model import valid_targets
+from dcnr.community.trust.tolerance import tolerance
+from dcnr.compute.oracle import Trainer, network_of
+from dcnr.compute.training.backend import DTYPES, NAMES, canonical, from_array, view
+from dcnr.compute.training.segment_program import SegmentProgram
+from dcnr.compute.training.state import VNodeState
+from dcnr.compute.training.whole_model import valid_targets
 from dcnr.ids import VNodeId
 from dcnr.model.network import Network, Segment
+from dcnr.model.recipe.columns import reading
+from dcnr.model.recipe.recipe import AdamW, Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
-from dcnr.oracle import Trainer, network_of
+from dcnr.pnode.workers.deviation import deviation
 from dcnr.protocol.messages import Direction
-from dcnr.training.columns import reading
-from dcnr.training.recipe import AdamW, Recipe
-from dcnr.trust.tolerance import tolerance
-from dcnr.workers.deviation import deviation
 
 ROWS = 4
 Key = tuple[int, int, Direction, int]

@@ -17,7 +17,7 @@ import psutil
 
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
-from dcnr.data.text import python_corpus
+from dcnr.compute.datasets.text import python_corpus
 from dcnr.devtools.bench import train_baselines
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, ratio
 from dcnr.devtools.bench.processes import JsonChild, resident_bytes
@@ -27,9 +27,9 @@ from dcnr.ids import VNodeId
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import Placed, StepDone
-from dcnr.training.recipe import AdamW, Constant
+from dcnr.model.recipe.recipe import AdamW, Constant
+from dcnr.protocol.session.events import Placed, StepDone
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 PNODES = 2
 MODEL: dict[str, Any] = {"layers": 8, "dim": 512, "heads": 8, "vocab": 8192, "context": 128, "tied": False}

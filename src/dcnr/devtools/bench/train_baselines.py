@@ -28,7 +28,7 @@ def _trainable(definition: Definition) -> tuple[Any, Any]:
     """Return a model as a torch module, and its optimizer."""
     import torch
 
-    from dcnr.compute.module import to_torch
+    from dcnr.compute.training.module import to_torch
 
     module = to_torch(definition).requires_grad_()  # A model without a loss has no trainable weights by default.
     return module, torch.optim.AdamW(module.parameters(), lr=3e-4, fused=True)
@@ -77,7 +77,7 @@ def pipelining(rank: int, rendezvous: str, files: Sequence[str]) -> Iterator[lis
     from torch import Tensor, distributed, nn
     from torch.distributed.pipelining import PipelineStage, Schedule1F1B
 
-    from dcnr.compute.backend import DTYPES
+    from dcnr.compute.training.backend import DTYPES
 
     stages = list(map(_read, files))
     network, optimizer = _trainable(stages[rank])
@@ -126,7 +126,7 @@ def stage_memory(file: str, in_flight: int, last: bool) -> Iterator[list[int]]:
     """Train one pipeline stage with one thread, and with PyTorch and its allocator left as they are. The samples are peak resident bytes."""
     import torch
 
-    from dcnr.compute.backend import DTYPES
+    from dcnr.compute.training.backend import DTYPES
 
     torch.set_num_threads(1)
     definition = _read(file)

@@ -17,20 +17,20 @@ from typing import Any, ClassVar
 
 import psutil
 
+from dcnr.base.limits import LIMITS
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
-from dcnr.config import LIMITS
-from dcnr.data.text import python_corpus
+from dcnr.compute.datasets.text import python_corpus
 from dcnr.devtools.bench.harness import Figure, Testbed, figure
 from dcnr.devtools.bench.processes import cpu_seconds, loopback
 from dcnr.devtools.sim import run_seed
 from dcnr.devtools.sim.scenario import Scenario
 from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.model import templates
+from dcnr.model.recipe.recipe import AdamW
 from dcnr.pnode.audit.misbehaving import KINDS, NOISY_SHARE
 from dcnr.pnode.audit.misbehavior_names import NOISE, TEXTS
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.training.recipe import AdamW
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 SEEDS = 20
 INTERVAL = 5

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from dcnr.base.platform import children, processes
 from dcnr.errors import Unavailable, UsageError
-from dcnr.platform import children, processes
 
 _MAIN = "dcnr.cli.main"
 _NETWORK = re.compile(rb"network at (127\.0\.0\.1:\d+)")

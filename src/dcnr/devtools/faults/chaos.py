@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.installation import extra_command, require_torch
 from dcnr.cli.gateway import has_packages
 from dcnr.cli.options import JsonOption
 from dcnr.cli.show.output import EXIT_FAILURE, print_json, print_table, say, warn
 from dcnr.devtools.faults.chaos_plan import faults, parse_duration, parse_kinds, windows
 from dcnr.errors import DCNRError, Unavailable, UsageError
-from dcnr.installation import extra_command, require_torch
 
 if TYPE_CHECKING:
     from dcnr.devtools.faults.chaos_report import Report
@@ -81,11 +81,11 @@ def chaos(
     # Do this before gRPC is loaded, because this process starts others later.
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     from dcnr.cli.connection import running_networks, warn_of_several
+    from dcnr.cli.verification.session import recompute
+    from dcnr.client.wiring import connect
     from dcnr.devtools.faults.chaos_report import COLUMNS
     from dcnr.devtools.faults.chaos_run import ChaosRun, fault_injector, read_processes
-    from dcnr.roles.client import connect
-    from dcnr.runtime.forks import FORK_SERVERS
-    from dcnr.verification.session import recompute
+    from dcnr.runtime.local.forks import FORK_SERVERS
 
     if lasting is None:
         lasting = "2h" if soak else "5m"

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from dcnr.devtools.faults.chaos_plan import PlannedFault
-from dcnr.session.events import Finished, Placed, SessionEvent, StepDone
+from dcnr.protocol.session.events import Finished, Placed, SessionEvent, StepDone
 
 if TYPE_CHECKING:
-    from dcnr.trust.recomputation import RecomputationVerdict
+    from dcnr.community.trust.recomputation import RecomputationVerdict
 
 IN_FLIGHT_S = 0.1
 """A step that is reported within this time after a fault was done before it; only the report was late."""

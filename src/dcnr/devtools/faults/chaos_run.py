@@ -12,20 +12,20 @@ from pathlib import Path
 
 import psutil
 
+from dcnr.base.limits import LIMITS
+from dcnr.base.platform import processes
+from dcnr.base.platform.durable import lock
+from dcnr.base.platform.process_start import is_start_of
+from dcnr.cli.verification.session import collect
 from dcnr.client.blocking import Client, Run
-from dcnr.config import LIMITS
+from dcnr.community.trust.recomputation import RecordedSteps
 from dcnr.devtools.faults.chaos_plan import PlannedFault
 from dcnr.devtools.faults.chaos_report import FaultOutcome, Report, seconds
 from dcnr.devtools.faults.demo_run import BackgroundResult, EventQueue, SessionEnded
 from dcnr.errors import DCNRError, Unavailable
-from dcnr.platform import processes
-from dcnr.platform.durable import lock
-from dcnr.platform.process_start import is_start_of
-from dcnr.runtime.supervisor import PROCESSES
-from dcnr.runtime.switch import cut
-from dcnr.session.events import CheckpointCommitted, Placed, SessionEvent
-from dcnr.trust.recomputation import RecordedSteps
-from dcnr.verification.session import collect
+from dcnr.protocol.session.events import CheckpointCommitted, Placed, SessionEvent
+from dcnr.runtime.local.supervisor import PROCESSES
+from dcnr.runtime.local.switch import cut
 
 LOCK = "chaos.lock"
 """A lock file in the home of `dcnr up`, held by the running `dcnr chaos`."""
@@ -48,7 +48,7 @@ class Victim:
     name: str
     pid: int
     started: str | float
-    """Start time of the process, which tells it from a later one with the same id (:func:`~dcnr.platform.process_start.is_start_of`)."""
+    """Start time of the process, which tells it from a later one with the same id (:func:`~dcnr.base.platform.process_start.is_start_of`)."""
     ready: bool
     home: str
     peer: str

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dcnr.base.installation import extra_command, require_torch
 from dcnr.cli.gateway import has_packages
 from dcnr.cli.show.output import EXIT_FAILURE, print_table, say, say_generated
-from dcnr.installation import extra_command, require_torch
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
@@ -49,15 +49,15 @@ def demo(
     require_torch("the demo")
     # Do this before gRPC is loaded, because this process starts others later.
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
-    from dcnr.data.text import python_corpus
+    from dcnr.client.wiring import connect
+    from dcnr.compute.datasets.text import python_corpus
     from dcnr.devtools.faults.demo_run import DemoRun
     from dcnr.model import templates
     from dcnr.model.analysis import analyse
     from dcnr.model.io.yaml_file import dump_network
-    from dcnr.roles.client import connect
-    from dcnr.runtime.supervisor import LocalNetwork
-    from dcnr.training.dataset import Manifest
-    from dcnr.training.recipe import Recipe
+    from dcnr.model.recipe.dataset import Manifest
+    from dcnr.model.recipe.recipe import Recipe
+    from dcnr.runtime.local.supervisor import LocalNetwork
 
     steps = steps or (LIAR_STEPS if liar else STEPS)
     Recipe(steps=steps, seed=seed)  # Refuse a wrong seed before any process is started.
@@ -102,7 +102,7 @@ def demo(
 
 def train(net: Client, network: str, dataset: str, steps: int, seed: int) -> Run:
     """Start the demo's session."""
-    from dcnr.training.recipe import Cosine, Muon
+    from dcnr.model.recipe.recipe import Cosine, Muon
 
     return net.train(
         network,
@@ -135,7 +135,7 @@ def generate_text(net: Client, run: Run, results: DemoResults) -> None:
 
 def verify(address: str, results: DemoResults) -> None:
     """Recompute the steps around the kill in one process and print both hashes."""
-    from dcnr.verification.session import recompute
+    from dcnr.cli.verification.session import recompute
 
     if results.recorded is None:
         say("there is no checkpoint after the kill, so there is nothing to verify")

@@ -15,14 +15,17 @@ from pathlib import Path
 from typing import Any
 
 from dcnr.cli.show.output import print_table, say
+from dcnr.cli.verification.session import collect, recompute
 from dcnr.client.blocking import Client, Run
 from dcnr.client.description import describe
-from dcnr.data.text import python_corpus
+from dcnr.client.wiring import connect
+from dcnr.community.trust.recomputation import RecomputationVerdict
+from dcnr.community.trust.verdict import FAILED, PASSED
+from dcnr.compute.datasets.text import python_corpus
 from dcnr.model import templates
+from dcnr.model.recipe.recipe import AdamW
 from dcnr.pnode.audit.misbehavior_names import TEXTS
-from dcnr.roles.client import connect
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import (
+from dcnr.protocol.session.events import (
     CheckpointCommitted,
     CheckpointDamaged,
     Corrected,
@@ -33,10 +36,7 @@ from dcnr.session.events import (
     SessionEvent,
     StepDone,
 )
-from dcnr.training.recipe import AdamW
-from dcnr.trust.recomputation import RecomputationVerdict
-from dcnr.trust.verdict import FAILED, PASSED
-from dcnr.verification.session import collect, recompute
+from dcnr.runtime.local.supervisor import LocalNetwork
 
 LIAR, TRUSTED = 0, 1
 KIND = "scaled"

@@ -17,13 +17,14 @@ from typing import TYPE_CHECKING, Any
 
 import psutil
 
+from dcnr.base.platform import machine
 from dcnr.cli.show.output import Verbose
+from dcnr.cli.verification.session import collect
 from dcnr.client.description import EventFormatter, Meter
 from dcnr.devtools.faults.screen import PNodeRow, Screen
 from dcnr.errors import DCNRError
 from dcnr.ids import VNodeId
-from dcnr.platform import machine
-from dcnr.session.events import (
+from dcnr.protocol.session.events import (
     CheckpointCommitted,
     Evaluated,
     Finished,
@@ -33,13 +34,12 @@ from dcnr.session.events import (
     SessionEvent,
     StepDone,
 )
-from dcnr.verification.session import collect
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
+    from dcnr.community.trust.recomputation import RecomputationVerdict, RecordedSteps
     from dcnr.model.network import Network
-    from dcnr.runtime.supervisor import LocalNetwork
-    from dcnr.trust.recomputation import RecomputationVerdict, RecordedSteps
+    from dcnr.runtime.local.supervisor import LocalNetwork
 
 PROMPT = "    def __init__(self"
 """Prompt of the demo's samples. So little training is enough for a plausible method body, but not for choosing a method's name."""

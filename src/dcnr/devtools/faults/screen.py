@@ -7,9 +7,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from dcnr.base.platform.terminal import escape_controls
 from dcnr.cli.show.output import out, say, size
 from dcnr.client.description import Meter
-from dcnr.platform.terminal import escape_controls
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

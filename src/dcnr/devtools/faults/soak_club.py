@@ -7,9 +7,9 @@ from contextlib import closing
 from http.client import HTTPConnection, HTTPSConnection
 from typing import Any
 
+from dcnr.client.wiring import connect
 from dcnr.devtools.faults.soak_community import SoakCommunity
 from dcnr.errors import Unavailable
-from dcnr.roles.client import connect
 
 PEOPLE, TIMEOUT_S = 7, 45.0
 

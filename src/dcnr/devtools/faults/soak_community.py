@@ -11,13 +11,13 @@ from pathlib import Path
 
 import psutil
 
-from dcnr.data.text.tokenizer import byte_tokenizer
+from dcnr.base.platform import children
+from dcnr.client.wiring import connect
+from dcnr.compute.datasets.text.tokenizer import byte_tokenizer
 from dcnr.devtools.bench.serve_load import model, tiny
 from dcnr.devtools.namespaces import Host, Internet
 from dcnr.errors import Unavailable
-from dcnr.platform import children
-from dcnr.roles.client import connect
-from dcnr.runtime.keys import open_certificate
+from dcnr.runtime.driver.keys import open_certificate
 
 MAIN = "dcnr.cli.main"
 STANDBYS, TRUSTED, VOLUNTEERS = ("standby-1", "standby-2"), ("pnode-1", "pnode-2"), ("volunteer-1", "volunteer-2")

@@ -17,8 +17,8 @@ from dcnr.devtools.sim.network import Network
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.store import Columns, DataService, Store, TransferEffect
 from dcnr.devtools.sim.timeline import Timeline
-from dcnr.flow import Asked
-from dcnr.machine import GetPiece, Upload
+from dcnr.protocol.machine import GetPiece, Upload
+from dcnr.protocol.machine.flow import Asked
 
 _DIRECT_LINKS, _RELAYED_LINKS = 2, 4
 _NO_LINK = 0

@@ -6,7 +6,7 @@ import struct
 from collections.abc import Sequence
 
 from dcnr.ids import Sha256, sha256_of
-from dcnr.training.dataset import (
+from dcnr.model.recipe.dataset import (
     IGNORED_TARGET,
     ChatCounts,
     Ignored,

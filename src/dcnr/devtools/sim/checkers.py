@@ -11,6 +11,7 @@ import math
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from typing import Any
 
+from dcnr.community.trust.receipts import StepReceipt
 from dcnr.devtools.sim import releases
 from dcnr.devtools.sim.compute import Oracle
 from dcnr.devtools.sim.liveness import LivenessChecker
@@ -22,26 +23,35 @@ from dcnr.devtools.sim.store import Store
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
 from dcnr.errors import ProtocolError
-from dcnr.flow import Flow, Sleep
 from dcnr.ids import AUDIT, SERVING, SHARED, PeerId, SessionId, Sha256, VNodeId, is_temporary
-from dcnr.machine import Compute, Effect, Emit, Event, Handle, Received, Respond, Send, Shutdown, StoreCreate
 from dcnr.model.int8_base import INT8_CLASS
+from dcnr.model.recipe.recipe import LORA_INT8, Recipe
 from dcnr.orchestrator.phase import Phase, allowed
 from dcnr.orchestrator.steps.step import done_before
 from dcnr.pnode.fence import FENCE
 from dcnr.pnode.tasks import Backward, Forward, Task, Update
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Compute, Effect, Emit, Event, Handle, Received, Respond, Send, Shutdown, StoreCreate
+from dcnr.protocol.machine.flow import Flow, Sleep
 from dcnr.protocol.messages import Direction
 from dcnr.protocol.ranges import Ranges
-from dcnr.session.audit_facts import ENDLESS, within
-from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.events import KINDS
-from dcnr.session.log import PLACING, RESUMING, Base, Entry, Kind, SessionState, apply_entry, manifest_key, object_key
-from dcnr.session.notices import NOTICES
-from dcnr.session.record import Record
-from dcnr.session.release import weights_key
-from dcnr.training.recipe import LORA_INT8, Recipe
-from dcnr.trust.receipts import StepReceipt
+from dcnr.protocol.session.audit_facts import ENDLESS, within
+from dcnr.protocol.session.checkpoint import CheckpointManifest
+from dcnr.protocol.session.events import KINDS
+from dcnr.protocol.session.log import (
+    PLACING,
+    RESUMING,
+    Base,
+    Entry,
+    Kind,
+    SessionState,
+    apply_entry,
+    manifest_key,
+    object_key,
+)
+from dcnr.protocol.session.notices import NOTICES
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import weights_key
 
 OnEntry = Callable[[str, int, str], None]
 _ANSWER_US = 1_000_000

@@ -12,7 +12,15 @@ from dcnr.devtools.sim.world import World
 from dcnr.ids import DatasetId
 from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
-from dcnr.session.events import LAST_KINDS, CheckpointCommitted, Evaluated, ExactnessLost, Placed, StepDone, parse
+from dcnr.protocol.session.events import (
+    LAST_KINDS,
+    CheckpointCommitted,
+    Evaluated,
+    ExactnessLost,
+    Placed,
+    StepDone,
+    parse,
+)
 
 _RETRY_US = 400_000
 _TIMEOUT_US = 30_000_000

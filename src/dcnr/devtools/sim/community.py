@@ -7,22 +7,22 @@ import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from dcnr.community.membership.callers import ORCHESTRATOR
+from dcnr.community.membership.community import Community
+from dcnr.community.membership.discovery import REMEMBERED
+from dcnr.community.membership.gossip import Presence
+from dcnr.community.membership.identity import RECORD, PeerRecord, sign
+from dcnr.community.people.directory import OWNED, Directory, Person, key_sha256
+from dcnr.community.trust.charter import Charter, Charters, id_of
+from dcnr.community.trust.ledger import LedgerEntry, SettledWork
+from dcnr.community.trust.operators import CERTIFICATE, NUMBER_MOST, OperatorCertificate
+from dcnr.community.trust.verdict import PASSED
 from dcnr.devtools.sim.process import StartArguments
 from dcnr.ids import Instance, PeerId, SessionId, Sha256
-from dcnr.membership.callers import ORCHESTRATOR
-from dcnr.membership.community import Community
-from dcnr.membership.discovery import REMEMBERED
-from dcnr.membership.gossip import Presence
-from dcnr.membership.identity import RECORD, PeerRecord, sign
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import member_key
 from dcnr.orchestrator.community.ledger import entry_key, seal
 from dcnr.orchestrator.community.operators import certificate_key
-from dcnr.people.directory import OWNED, Directory, Person, key_sha256
-from dcnr.trust.charter import Charter, Charters, id_of
-from dcnr.trust.ledger import LedgerEntry, SettledWork
-from dcnr.trust.operators import CERTIFICATE, NUMBER_MOST, OperatorCertificate
-from dcnr.trust.verdict import PASSED
 
 _GOVERNOR = "a" * 64
 

@@ -16,11 +16,11 @@ from dcnr.ids import DatasetId, VNodeId
 from dcnr.model.graph import json_bytes
 from dcnr.model.metrics import classifier, top_k
 from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.recipe.columns import reading
+from dcnr.model.recipe.recipe import Recipe, grad_scale, step_loss
+from dcnr.model.recipe.rows import microbatch_rows
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.protocol.messages import Direction
-from dcnr.training.columns import reading
-from dcnr.training.recipe import Recipe, grad_scale, step_loss
-from dcnr.training.rows import microbatch_rows
 
 Digest = str
 NAN = "~"

@@ -16,12 +16,12 @@ from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.worker import KernelError
 from dcnr.ids import SessionId, Sha256
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import Recipe
+from dcnr.model.recipe.rows import microbatch_rows
 from dcnr.orchestrator.placement.data_parallel import ModelCosts
 from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.pnode.data_parallel import tasks as t
-from dcnr.session.memory import stored_state_bytes
-from dcnr.training.recipe import Recipe
-from dcnr.training.rows import microbatch_rows
+from dcnr.protocol.session.memory import stored_state_bytes
 
 SUM, UPDATE, WEIGHTS, STATE, BASE = "sum", "update", "weights", "state", "base"
 """Kinds of simulated objects: a gradient sum, a weight update, full weights, a VNode's state, and frozen weights of a release."""

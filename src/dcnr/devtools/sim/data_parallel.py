@@ -24,8 +24,8 @@ from dcnr.pnode.audit.misbehaving import KINDS, Tampering, wrong_gradient
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.pnode.data_parallel.worker_process import PORTABLE_WORKER
 from dcnr.protocol.messages import Capabilities
-from dcnr.session.record import Record
-from dcnr.session.shards import SHARDS_MOST
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.shards import SHARDS_MOST
 
 Home = dict[tuple[SessionId, Sha256], bytes]
 Gradients = dict[int, Mapping[VNodeId, Digest]]

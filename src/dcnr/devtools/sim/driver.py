@@ -1,4 +1,4 @@
-"""The simulated driver that all worlds share: process lifecycle, timers, and the effects of :mod:`dcnr.machine` that compute nothing."""
+"""The simulated driver that all worlds share: process lifecycle, timers, and the effects of :mod:`dcnr.protocol.machine` that compute nothing."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from dcnr import machine as e
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.devtools.sim.data_parallel import Home
 from dcnr.devtools.sim.network import Network
 from dcnr.devtools.sim.process import Process, StartArguments
@@ -20,8 +19,9 @@ from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.weight_cache import WeightCaches
 from dcnr.ids import Incarnation, SessionId, Sha256
 from dcnr.pnode.fence import FENCE
+from dcnr.protocol import machine as e
 from dcnr.protocol.messages import Refusal
-from dcnr.session.grants import AccessControl
+from dcnr.protocol.session.grants import AccessControl
 
 Planner = Callable[[Any], Any]
 

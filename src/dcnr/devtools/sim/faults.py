@@ -13,9 +13,9 @@ from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.scenario import PROMPT_US, Scenario, ScenarioFault
 from dcnr.devtools.sim.world import World
 from dcnr.ids import VNodeId
-from dcnr.machine import Effect, Send
+from dcnr.protocol.machine import Effect, Send
 from dcnr.protocol.messages import ChangePerson, DrainNode, OpenMicrobatch, PersonList, Work
-from dcnr.session.log import Kind, object_key
+from dcnr.protocol.session.log import Kind, object_key
 
 NOTICED_US = 15_000_000
 """Time within which a running owner detects the loss of a PNode."""

@@ -9,7 +9,8 @@ from contextlib import aclosing, suppress
 from types import SimpleNamespace
 from typing import Any
 
-from dcnr.completions.request import CompletionParams
+from dcnr.community.trust.readers import TRUSTED_DATA, Audience
+from dcnr.compute.completions.request import CompletionParams
 from dcnr.devtools.sim.community import verify
 from dcnr.devtools.sim.loop import VirtualLoop
 from dcnr.devtools.sim.process import Process
@@ -18,9 +19,8 @@ from dcnr.devtools.sim.replicas import VOCABULARY, next_token
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.world import World
 from dcnr.errors import DCNRError, Unavailable, Unreachable
-from dcnr.machine import RequestGone
 from dcnr.protocol import messages as m
-from dcnr.trust.readers import TRUSTED_DATA, Audience
+from dcnr.protocol.machine import RequestGone
 
 _ARRIVALS_US = 5_000_000
 """Time within which all simulated inference requests arrive, and the longest wait before each switch of the current release."""

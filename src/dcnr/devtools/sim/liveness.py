@@ -14,9 +14,9 @@ from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import PeerId, SessionId, is_temporary
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.protocol import messages as m
-from dcnr.session.log import Entry, Kind
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.log import Entry, Kind
 
 MOVE_STEPS = 8
 """Steps that a session may begin before it hands over a leaving host's VNodes: during the placement search, during a running snapshot or

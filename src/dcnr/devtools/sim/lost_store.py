@@ -13,8 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from dcnr import machine as e
-from dcnr.config import STORE_FORMAT
+from dcnr.base.limits import STORE_FORMAT
 from dcnr.devtools.sim import releases
 from dcnr.devtools.sim.client import TrainingClient
 from dcnr.devtools.sim.loop import VirtualLoop
@@ -29,11 +28,12 @@ from dcnr.devtools.sim.violation import Violation
 from dcnr.errors import Refused, StoreError
 from dcnr.ids import Sha256
 from dcnr.model.graph import json_bytes
-from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.lineage import IDENTITY_KEY
-from dcnr.session.release import entry_key
-from dcnr.store.mirror.markers import BEGUN, CONTINUED, SOURCE
-from dcnr.training.dataset import manifest_key, shard_key, tokenizer_key
+from dcnr.model.recipe.dataset import manifest_key, shard_key, tokenizer_key
+from dcnr.protocol import machine as e
+from dcnr.protocol.session.checkpoint import CheckpointManifest
+from dcnr.protocol.session.lineage import IDENTITY_KEY
+from dcnr.protocol.session.release import entry_key
+from dcnr.runtime.store.replication.markers import BEGUN, CONTINUED, SOURCE
 
 S = 1_000_000
 LOSSES = ("gone", "eroded", "alive")

@@ -1,4 +1,4 @@
-"""A simulator for membership alone: the real :class:`~dcnr.membership.gossip.Gossip` of a whole community in virtual time, in seconds.
+"""A simulator for membership alone: the real :class:`~dcnr.community.membership.gossip.Gossip` of a whole community in virtual time, in seconds.
 
 It simulates latency, message loss, partitions, and peers that join, are killed, lose power, or are hostile.
 """
@@ -13,17 +13,17 @@ from functools import lru_cache
 from heapq import heappop, heappush
 from typing import Any
 
-from dcnr.config import LIMITS, Limits
+from dcnr.base.limits import LIMITS, Limits
+from dcnr.community.membership.callers import ORCHESTRATOR
+from dcnr.community.membership.community import Community
+from dcnr.community.membership.discovery import REMEMBERED, DialTarget, remembered_bytes
+from dcnr.community.membership.gossip import Gossip, Presence
+from dcnr.community.membership.identity import RECORD, PeerRecord, Signer, Verify, peer_of, sign
+from dcnr.community.trust.charter import Charter, Charters, id_of
 from dcnr.devtools.sim.wire import FRAMING_BYTES, wire_bytes
 from dcnr.ids import Incarnation, PeerId, Sha256
-from dcnr.machine import Close, Dial, Effect, Instant, LinkDown, LinkUp, Persist, Received, Send
-from dcnr.membership.callers import ORCHESTRATOR
-from dcnr.membership.community import Community
-from dcnr.membership.discovery import REMEMBERED, DialTarget, remembered_bytes
-from dcnr.membership.gossip import Gossip, Presence
-from dcnr.membership.identity import RECORD, PeerRecord, Signer, Verify, peer_of, sign
 from dcnr.protocol import messages as m
-from dcnr.trust.charter import Charter, Charters, id_of
+from dcnr.protocol.machine import Close, Dial, Effect, Instant, LinkDown, LinkUp, Persist, Received, Send
 
 LATENCY_S = (0.005, 0.15)
 DIAL_BYTES = 4000

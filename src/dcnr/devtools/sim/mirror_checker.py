@@ -14,12 +14,22 @@ from dcnr.devtools.sim.store import Store
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import SessionId
-from dcnr.machine import Effect, Event, StoreCreate
-from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.lineage import SUPERSEDED
-from dcnr.session.log import Base, Entry, Kind, SessionState, apply_entry, log_key, manifest_key, object_key, record_key
-from dcnr.session.release import shared_key
-from dcnr.store.mirror.markers import BEGUN
+from dcnr.protocol.machine import Effect, Event, StoreCreate
+from dcnr.protocol.session.checkpoint import CheckpointManifest
+from dcnr.protocol.session.lineage import SUPERSEDED
+from dcnr.protocol.session.log import (
+    Base,
+    Entry,
+    Kind,
+    SessionState,
+    apply_entry,
+    log_key,
+    manifest_key,
+    object_key,
+    record_key,
+)
+from dcnr.protocol.session.release import shared_key
+from dcnr.runtime.store.replication.markers import BEGUN
 
 
 def _entries(objects: Mapping[str, bytes], session: SessionId) -> list[Entry]:

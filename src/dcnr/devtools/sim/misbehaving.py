@@ -10,16 +10,16 @@ from typing import Any
 from dcnr.devtools.sim.compute import NAN, Digest, Oracle, State, digest
 from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.worker import Executor, state_sha256
-from dcnr.machine import TensorRef
 from dcnr.pnode.audit.misbehaving import Lie, Misbehaviour, Tampering
 from dcnr.pnode.tasks import Backward, Forward, Snapshot, States, Task, Update
+from dcnr.protocol.machine import TensorRef
 
 Sent = tuple[Digest, tuple[int, ...], str]
 """A tensor as sent to a peer: its digest, shape and dtype."""
 
 
 class MisbehavingExecutor(Executor):
-    """The simulated counterpart of :class:`dcnr.workers.misbehaving.MisbehavingExecutor`."""
+    """The simulated counterpart of :class:`dcnr.pnode.workers.misbehaving.MisbehavingExecutor`."""
 
     def __init__(self, table: HandleTable, oracles: Sequence[Oracle], kind: str) -> None:
         super().__init__(table, oracles, all_honest=False)

@@ -15,8 +15,8 @@ from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.tensors import tensor_bytes
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.ids import PeerId
-from dcnr.machine import Handle, Knock, Knocked, LinkDown, LinkUp, Received, TensorRef
 from dcnr.pnode.audit.misbehaving import announced
+from dcnr.protocol.machine import Handle, Knock, Knocked, LinkDown, LinkUp, Received, TensorRef
 from dcnr.protocol.messages import Refusal, Register, Registered, TensorFrame
 
 _NEVER = math.inf

@@ -15,11 +15,18 @@ _KEPT = frozenset(
         "dcnr.pnode.tasks",
         "dcnr.pnode.data_parallel.tasks",
         "dcnr.orchestrator.placement.problem",
-        "dcnr.store.mirror.markers",
+        "dcnr.runtime.store.replication.markers",
     }
 )
 """Modules whose classes the simulator itself uses. They cannot be patched."""
-_ROLES = ("dcnr.pnode", "dcnr.orchestrator", "dcnr.client", "dcnr.store.mirror", "dcnr.store.standby")
+_ROLES = (
+    "dcnr.pnode",
+    "dcnr.orchestrator",
+    "dcnr.client",
+    "dcnr.runtime.store.replication",
+    "dcnr.runtime.store.mirror",
+    "dcnr.runtime.store.standby",
+)
 _STANDBY_MODULES = ("calls", "changes", "follower", "hand_over", "queue", "reports", "store_calls", "takeover")
 
 
@@ -41,7 +48,7 @@ class Machines:
     client: Any
     starting: Any
     standby: SimpleNamespace
-    """The modules of :mod:`dcnr.store.standby` from which a process is wired, by name."""
+    """The modules of :mod:`dcnr.runtime.store.standby` from which a process is wired, by name."""
 
 
 @lru_cache(maxsize=4)
@@ -94,8 +101,8 @@ def _loaded() -> Machines:
         standby_role=importlib.import_module("dcnr.orchestrator.standby.role").StandbyRole,
         solve=importlib.import_module("dcnr.orchestrator.placement.search").solve,
         client=importlib.import_module("dcnr.client.requests").Requests,
-        starting=importlib.import_module("dcnr.store.mirror.starting"),
+        starting=importlib.import_module("dcnr.runtime.store.mirror.starting"),
         standby=SimpleNamespace(
-            **{name: importlib.import_module(f"dcnr.store.standby.{name}") for name in _STANDBY_MODULES}
+            **{name: importlib.import_module(f"dcnr.runtime.store.standby.{name}") for name in _STANDBY_MODULES}
         ),
     )

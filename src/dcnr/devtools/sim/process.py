@@ -15,9 +15,9 @@ from dcnr.devtools.sim.worker import Executor
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.pnode.tasks import Task
 from dcnr.protocol.messages import Capabilities, Descriptor, ServeModel
-from dcnr.session.grants import AccessControl
-from dcnr.session.lineage import Lineage
-from dcnr.session.pieces import Piece
+from dcnr.protocol.session.grants import AccessControl
+from dcnr.protocol.session.lineage import Lineage
+from dcnr.protocol.session.pieces import Piece
 
 Reply = Callable[[Any, bool], None]
 """Callback that receives a reply to a call, and whether it is the last one."""

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import SessionId
-from dcnr.machine import Event, Received, Tick
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Event, Received, Tick
 
 
 @dataclass(slots=True)

@@ -5,15 +5,15 @@ The checker knows by itself who may read, and asks none of the code that decides
 
 from __future__ import annotations
 
+from dcnr.community.trust.responses import ResponseReceipt
 from dcnr.devtools.sim.liveness import LivenessChecker
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.readers import KNOWN_US
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import PeerId
-from dcnr.machine import Event, Received
 from dcnr.protocol import messages as m
-from dcnr.trust.responses import ResponseReceipt
+from dcnr.protocol.machine import Event, Received
 
 
 class QuestionsChecker:

@@ -10,8 +10,8 @@ from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import PeerId
-from dcnr.machine import Downloaded, Effect, Event, Fetched, Received, Send
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Downloaded, Effect, Event, Fetched, Received, Send
 
 _GRANTS = m.Tickets | m.Contribute | m.OpenMicrobatch | m.Work | m.Guard
 """The commands that give a PNode a part in a session, with the tokens for its examples and states."""

@@ -12,10 +12,10 @@ from dcnr.ids import Sha256
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.network import Network
+from dcnr.model.recipe.dataset import TokenizerRef
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
-from dcnr.session.release import Release, WeightsObject, description_key, entry_key, weights_key
-from dcnr.training.dataset import TokenizerRef
+from dcnr.protocol.session.release import Release, WeightsObject, description_key, entry_key, weights_key
 
 SERVED: Final = ("answers one", "answers two")
 """Names of the releases that the inference clients use. The first one is the current one."""

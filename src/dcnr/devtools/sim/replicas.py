@@ -9,8 +9,11 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 
-from dcnr import machine as e
-from dcnr.completions.outputs import TokenChunk
+from dcnr.community.membership.identity import sign
+from dcnr.community.trust.chains import Step
+from dcnr.community.trust.responses import ANSWER, ResponseReceipt
+from dcnr.community.trust.stages import REFUSED, UNUSABLE
+from dcnr.compute.completions.outputs import TokenChunk
 from dcnr.devtools.sim.community import signer_of, verify
 from dcnr.devtools.sim.network import Network
 from dcnr.devtools.sim.process import Process, ServingProcess
@@ -21,13 +24,10 @@ from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
 from dcnr.errors import ProtocolError, Refused, Unavailable, Unreachable
 from dcnr.ids import PeerId
-from dcnr.inference_types import LENGTH
-from dcnr.membership.identity import sign
+from dcnr.model.requests import LENGTH
+from dcnr.protocol import machine as e
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import NOT_SERVING, auditor_id
-from dcnr.trust.chains import Step
-from dcnr.trust.responses import ANSWER, ResponseReceipt
-from dcnr.trust.stages import REFUSED, UNUSABLE
+from dcnr.protocol.messages.inference import NOT_SERVING, auditor_id
 
 _ENDED: Final = "the process that computed the answer has ended"
 _SLOTS: Final = 2

@@ -26,12 +26,12 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
+from dcnr.model.recipe.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key, public_key
+from dcnr.model.recipe.recipe import FEATURES, LORA_INT8
 from dcnr.orchestrator.placement.problem import Candidate, Problem, training_problem
 from dcnr.pnode.audit.misbehavior_names import NAN
 from dcnr.pnode.continuation import CONTINUATION
 from dcnr.protocol.messages import Capabilities
-from dcnr.training.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key, public_key
-from dcnr.training.recipe import FEATURES, LORA_INT8
 
 ROWS_TRAIN = 50
 WHOLE = Only()

@@ -14,8 +14,8 @@ from itertools import pairwise
 from statistics import fmean, median
 from typing import Any
 
-from dcnr import machine as e
-from dcnr.config import LIMITS, Limits
+from dcnr.base.limits import LIMITS, Limits
+from dcnr.community.membership.reachability import relayed_address
 from dcnr.devtools.sim import community, fleet, releases
 from dcnr.devtools.sim.bandwidth import Bandwidth, SharedBandwidth, ThrottledDataService
 from dcnr.devtools.sim.chats import chat_dataset
@@ -27,9 +27,10 @@ from dcnr.devtools.sim.timeline import peer_id
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import KernelError
 from dcnr.ids import PeerId, Sha256
-from dcnr.membership.reachability import relayed_address
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
+from dcnr.model.recipe.dataset import Manifest, manifest_key, public_key
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.placement.data_parallel import costs_of, step_estimator
@@ -38,10 +39,9 @@ from dcnr.orchestrator.placement.search import solve
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.pnode.data_parallel.worker_process import PORTABLE_WORKER
 from dcnr.pnode.pnode import PNodeMachine
+from dcnr.protocol import machine as e
 from dcnr.protocol import messages as m
-from dcnr.session.events import LAST_KINDS, Finished, Placed, StepDone, parse
-from dcnr.training.dataset import Manifest, manifest_key, public_key
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.events import LAST_KINDS, Finished, Placed, StepDone, parse
 
 SERVER = Bandwidth(up_bytes_per_s=125e6, down_bytes_per_s=125e6)
 """Bandwidth of the orchestrator, which has the store."""

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any, cast
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.devtools.sim.driver import Conditions
 from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.errors import InvalidNetwork, UsageError
@@ -15,9 +15,9 @@ from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph, Symbol
 from dcnr.model.graph import Definition
 from dcnr.model.lora import INT8, LoRA
+from dcnr.model.recipe.recipe import MIXED, Recipe
 from dcnr.model.rewrite import rewritten
 from dcnr.model.templates import gpt, mlp
-from dcnr.training.recipe import MIXED, Recipe
 
 _LORA_SHARE = 0.5
 """Share of the seeds that begin with a release whose sessions train LoRA adapters, on any base."""

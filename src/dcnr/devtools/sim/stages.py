@@ -12,12 +12,12 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import Final
 
+from dcnr.community.trust.chains import NONCE_BYTES, Sample, Step, cut_digest
+from dcnr.community.trust.responses import ResponseReceipt
+from dcnr.community.trust.signatures import Signer, Verify
+from dcnr.community.trust.stages import Pipeline, StageSigner
 from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
-from dcnr.trust.chains import NONCE_BYTES, Sample, Step, cut_digest
-from dcnr.trust.responses import ResponseReceipt
-from dcnr.trust.signatures import Signer, Verify
-from dcnr.trust.stages import Pipeline, StageSigner
 
 VOCABULARY: Final = 50
 SERVING_CLASS: Final = "simulated"

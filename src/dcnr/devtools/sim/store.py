@@ -14,20 +14,20 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from dcnr import machine as e
 from dcnr.devtools.sim.compute import rows_digest
 from dcnr.devtools.sim.network import Network
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.errors import Refused, StoreUnavailable
-from dcnr.flow import Asked, Flow, Flows
 from dcnr.ids import SessionId, Sha256
 from dcnr.model.graph import json_bytes
 from dcnr.pnode.audit.misbehavior_names import MISLABELLED, WITHHELD
-from dcnr.session.log import object_key
-from dcnr.session.pieces import Piece, check_piece_token, cut
-from dcnr.session.release import shared_key, weights_key
-from dcnr.session.tokens import check, writer
+from dcnr.protocol import machine as e
+from dcnr.protocol.machine.flow import Asked, Flow, Flows
+from dcnr.protocol.session.log import object_key
+from dcnr.protocol.session.pieces import Piece, check_piece_token, cut
+from dcnr.protocol.session.release import shared_key, weights_key
+from dcnr.protocol.session.tokens import check, writer
 
 Callback = Callable[[Any], None]
 Handler = Callable[[Process], Flow[Any]]

@@ -17,7 +17,7 @@ _ATTEMPTS = 3
 
 
 class AsyncStore:
-    """Implements :class:`dcnr.runtime.ports.Store` for one process."""
+    """Implements :class:`dcnr.runtime.driver.ports.Store` for one process."""
 
     def __init__(self, url: str, store: Store, process: Process) -> None:
         self.url = url

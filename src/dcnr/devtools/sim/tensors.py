@@ -6,7 +6,7 @@ import math
 from typing import Any
 
 from dcnr.devtools.sim.violation import Violation
-from dcnr.machine import Handle, TensorRef
+from dcnr.protocol.machine import Handle, TensorRef
 
 _BYTES = {"float32": 4, "float64": 8, "bfloat16": 2, "int64": 8}
 

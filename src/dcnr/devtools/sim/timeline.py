@@ -10,11 +10,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.devtools.sim.process import Process, Reply, StartArguments
 from dcnr.devtools.sim.trace import brief
 from dcnr.ids import PeerId
-from dcnr.machine import Event, Request
+from dcnr.protocol.machine import Event, Request
 from dcnr.protocol.messages import Capabilities
 
 TraceEntry = tuple[int, str, str, Any]

@@ -8,7 +8,7 @@ from functools import cache
 from typing import Any, cast
 
 from dcnr.ids import Incarnation
-from dcnr.machine import TensorRef
+from dcnr.protocol.machine import TensorRef
 
 # Fields that traces omit. The last ones are of no interest in most sessions, whose traces must stay the same.
 _LEFT_OUT = frozenset(

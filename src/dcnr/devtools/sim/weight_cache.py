@@ -6,12 +6,12 @@ import hashlib
 from collections import Counter
 from typing import Any
 
-from dcnr import machine as e
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.store import DataService
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.ids import Sha256
-from dcnr.session.pieces import Piece
+from dcnr.protocol import machine as e
+from dcnr.protocol.session.pieces import Piece
 
 _DISK_US = 1_000
 

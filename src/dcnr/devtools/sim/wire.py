@@ -6,7 +6,7 @@ from dataclasses import fields
 from functools import cache, lru_cache
 from typing import Any
 
-from dcnr.protocol.base import Signed
+from dcnr.protocol.messages.base import Signed
 
 FRAMING_BYTES = 88
 """Framing overhead of every message: gRPC 5, HTTP/2 9, TLS 22, TCP and IPv4 52."""

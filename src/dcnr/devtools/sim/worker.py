@@ -9,18 +9,18 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from dcnr.community.trust.bounds import TensorMeasure
+from dcnr.community.trust.tolerance import SKETCH
 from dcnr.devtools.sim.compute import NAN, Digest, ForwardPass, Oracle, State
 from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import Sha256, VNodeId
-from dcnr.machine import Handle, TensorRef
 from dcnr.model.int8_memory import checkpoint_bytes, packed_bytes
 from dcnr.model.network import Segment
+from dcnr.model.recipe.recipe import Recipe, grad_scale
 from dcnr.pnode import tasks
+from dcnr.protocol.machine import Handle, TensorRef
 from dcnr.protocol.messages import Deviation
-from dcnr.training.recipe import Recipe, grad_scale
-from dcnr.trust.bounds import TensorMeasure
-from dcnr.trust.tolerance import SKETCH
 
 
 class KernelError(Exception):

@@ -9,7 +9,6 @@ import hashlib
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from dcnr import machine as e
 from dcnr.devtools.sim.checkers import WorldChecker
 from dcnr.devtools.sim.compute import Oracle, State
 from dcnr.devtools.sim.data_parallel import ModelExecutor
@@ -24,6 +23,7 @@ from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import Executor, KernelError
 from dcnr.ids import SessionId, Sha256
 from dcnr.pnode.data_parallel import tasks
+from dcnr.protocol import machine as e
 
 STORM = 5_000
 """Number of events of one process within 100 ms above which an endless loop is assumed."""

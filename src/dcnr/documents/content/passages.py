@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, NamedTuple
 
 from dcnr.errors import InvalidData
-from dcnr.training.chat import HAS_PASSAGES, UNMARKED_INSTRUCTION
+from dcnr.model.recipe.chat import HAS_PASSAGES, UNMARKED_INSTRUCTION
 
 DOCUMENT_BYTES = 3 << 20
 """Size limit of one document's passages as JSON: about 1,000 pages, and below that of a control frame."""

@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 from string import ascii_uppercase
 from typing import Any
 
-from dcnr.answers.search.question import read_question, topic_of
 from dcnr.documents.content.excerpts import Excerpt
 from dcnr.documents.content.passages import HEADING_SEPARATOR, LINK_TARGET
 from dcnr.documents.grounding.injection import shown_names
-from dcnr.training.chat import HAS_PASSAGES
+from dcnr.documents.language.question import read_question, topic_of
+from dcnr.model.recipe.chat import HAS_PASSAGES
 
 _NONE = "X"
 _SYSTEM = "You help members of a community find the passage of its documents that answers their question."

@@ -16,7 +16,7 @@ from dcnr.documents.grounding.injection import shown_names
 from dcnr.documents.grounding.intent import Intent, intent_of
 from dcnr.documents.grounding.own_words import as_earlier_turn
 from dcnr.documents.language.detection import LANGUAGE_NAMES, language_of
-from dcnr.training.chat import HAS_PASSAGES, SETTING_DATE, SETTING_TASK
+from dcnr.model.recipe.chat import HAS_PASSAGES, SETTING_DATE, SETTING_TASK
 
 Message = Mapping[str, Any]
 

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from importlib.metadata import EntryPoint, entry_points
 
+from dcnr.base.installation import explaining_torch
 from dcnr.errors import UsageError
-from dcnr.installation import explaining_torch
 from dcnr.model.node_type import NodeType
 from dcnr.model.types import register
 

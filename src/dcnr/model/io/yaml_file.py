@@ -15,8 +15,10 @@ from typing import Any
 
 import yaml
 
-from dcnr.config import LIMITS
-from dcnr.decoding import decoded
+from dcnr.base.decoding import decoded
+from dcnr.base.limits import LIMITS
+from dcnr.base.name_lists import nearest
+from dcnr.base.sizes import mb
 from dcnr.errors import InvalidData, InvalidNetwork, UsageError
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
@@ -24,8 +26,6 @@ from dcnr.model.checks import MORE
 from dcnr.model.graph import UNSPECIFIED, CostSpec, Definition, Edge, InputSpec, MetricSpec, Node, OutputSpec, Position
 from dcnr.model.network import Network
 from dcnr.model.types import cut, takes_text
-from dcnr.name_lists import nearest
-from dcnr.system.sizes import mb
 
 _PRECISIONS = ("precision", "param_precision", "activation_precision")
 TOP_KEYS = ("name", *_PRECISIONS, "inputs", "nodes", "edges", "outputs", "costs", "metrics")

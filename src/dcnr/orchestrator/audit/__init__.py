@@ -6,6 +6,6 @@
 - A *recomputation* is one auditor's work for an audit. It ends with an *outcome*.
 
 In :mod:`.pipeline`, ``intervals`` collects receipts, ``audits`` audits one interval after another, and ``verdicts`` asks :mod:`.auditors`
-until there is a result. :mod:`.findings` draws the consequences, and the session's ``corrections`` rolls back. Gradient sums
-are audited in :mod:`dcnr.orchestrator.data_parallel.audit`, and inference responses in :mod:`dcnr.orchestrator.inference.audits`.
+until there is a result. :mod:`.findings` draws the consequences, and the session's ``corrections`` rolls back. Gradient
+sums are audited in :mod:`.data_parallel`, and inference responses in :mod:`.responses`.
 """

@@ -6,9 +6,11 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from dcnr.flow import Asked
+from dcnr.community.trust.draws import Draw
+from dcnr.community.trust.ledger import SettledWork
+from dcnr.community.trust.readers import Privacy
+from dcnr.community.trust.verdict import MEMORY, NOBODY, AuditorOutcome
 from dcnr.ids import PeerId, SessionId
-from dcnr.machine import Instant
 from dcnr.model.network import Network
 from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.audit.evidence import EvidenceArchive
@@ -22,13 +24,11 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
-from dcnr.protocol.auditing import PREEMPTED
-from dcnr.session.audit_facts import AuditFacts
-from dcnr.session.light_pnodes import lacks_torch
-from dcnr.trust.draws import Draw
-from dcnr.trust.ledger import SettledWork
-from dcnr.trust.readers import Privacy
-from dcnr.trust.verdict import MEMORY, NOBODY, AuditorOutcome
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.machine.flow import Asked
+from dcnr.protocol.messages.auditing import PREEMPTED
+from dcnr.protocol.session.audit_facts import AuditFacts
+from dcnr.protocol.session.light_pnodes import lacks_torch
 
 LATE_MOST = 2
 """Number of timed-out audits that is no accident: of different PNodes by one auditor, or of one PNode by different auditors."""

@@ -18,9 +18,9 @@ from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.step import StepMachine
-from dcnr.session.log import SessionState
-from dcnr.session.memory import hosted_bytes
-from dcnr.session.record import Record
+from dcnr.protocol.session.log import SessionState
+from dcnr.protocol.session.memory import hosted_bytes
+from dcnr.protocol.session.record import Record
 
 
 class AuditedSession(Protocol):

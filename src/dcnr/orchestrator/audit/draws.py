@@ -14,17 +14,17 @@ import json
 from collections import deque
 from collections.abc import Callable, Iterable
 
+from dcnr.community.membership.identity import is_signed, sign
+from dcnr.community.trust.draws import DRAW, Draw, commitment
+from dcnr.community.trust.intervals import IntervalReceipts
 from dcnr.errors import ProtocolError
-from dcnr.flow import Asked
 from dcnr.ids import Sha256
-from dcnr.machine import StoreDelete
-from dcnr.membership.identity import is_signed, sign
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
+from dcnr.protocol.machine import StoreDelete
+from dcnr.protocol.machine.flow import Asked
 from dcnr.protocol.messages import Signed
-from dcnr.session.log import signed_from_json, signed_to_json
-from dcnr.trust.draws import DRAW, Draw, commitment
-from dcnr.trust.intervals import IntervalReceipts
+from dcnr.protocol.session.log import signed_from_json, signed_to_json
 
 _INTERVALS = "community/intervals/"
 _RECEIPTS = "receipts.json"

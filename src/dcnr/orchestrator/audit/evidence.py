@@ -1,8 +1,8 @@
 """The evidence of wrong results in the store::
 
     community/evidence/<20 digits>           the ids of all evidence, in its order
-    community/evidence/<id>/<id>.json        a signed description (:class:`dcnr.trust.evidence.Evidence`,
-                                             :class:`dcnr.trust.responses.WrongResponse` or :class:`dcnr.trust.sums.WrongSum`)
+    community/evidence/<id>/<id>.json        a signed description (:class:`dcnr.community.trust.evidence.Evidence`,
+                                             :class:`dcnr.community.trust.responses.WrongResponse` or :class:`dcnr.community.trust.sums.WrongSum`)
     community/evidence/<id>/<sha256>.bin     what had entered the wrong step: states, examples, tensors
 
 An auditor stores the objects below its own session, from where they are copied. Frozen weights, and those of a served model
@@ -17,24 +17,24 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
+from dcnr.community.membership.identity import is_signed
+from dcnr.community.trust.draws import Draw
+from dcnr.community.trust.evidence import PREFIX, Evidence, description_key, exhibit_key, seal
+from dcnr.community.trust.receipts import RECEIPT, StepReceipt
+from dcnr.community.trust.responses import WrongResponse
+from dcnr.community.trust.sums import WrongSum
+from dcnr.community.trust.verdict import AuditorOutcome
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, SessionId, Sha256, VNodeId, sha256_of
-from dcnr.machine import StoreDelete
-from dcnr.membership.identity import is_signed
 from dcnr.model.graph import Definition, canonical_json, json_bytes
+from dcnr.model.recipe.dataset import tokenizer_key
 from dcnr.orchestrator.deletion import remove
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
-from dcnr.protocol.base import Signed
-from dcnr.session.log import SessionState, object_key
-from dcnr.session.record import Record
-from dcnr.training.dataset import tokenizer_key
-from dcnr.trust.draws import Draw
-from dcnr.trust.evidence import PREFIX, Evidence, description_key, exhibit_key, seal
-from dcnr.trust.receipts import RECEIPT, StepReceipt
-from dcnr.trust.responses import WrongResponse
-from dcnr.trust.sums import WrongSum
-from dcnr.trust.verdict import AuditorOutcome
+from dcnr.protocol.machine import StoreDelete
+from dcnr.protocol.messages.base import Signed
+from dcnr.protocol.session.log import SessionState, object_key
+from dcnr.protocol.session.record import Record
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

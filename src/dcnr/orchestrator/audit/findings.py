@@ -6,18 +6,18 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 
+from dcnr.community.trust.ledger import SettledWork
+from dcnr.community.trust.receipts import StepReceipt
+from dcnr.community.trust.verdict import GONE, OBSTACLES, UNAUDITED, AuditorOutcome, contradicts
 from dcnr.ids import Instance, PeerId, Sha256
-from dcnr.machine import Instant
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.evidence import Accusation
 from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval
 from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
-from dcnr.session.log import SessionState
-from dcnr.trust.ledger import SettledWork
-from dcnr.trust.receipts import StepReceipt
-from dcnr.trust.verdict import GONE, OBSTACLES, UNAUDITED, AuditorOutcome, contradicts
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.session.log import SessionState
 
 TRAINING_FLOPS = 3
 """FLOPs of forward and backward together, as a multiple of forward."""

@@ -3,14 +3,14 @@ weights together, so every role in it asks :meth:`SessionAccess.admits`."""
 
 from __future__ import annotations
 
+from dcnr.base.name_lists import fewer
+from dcnr.community.membership.names import invented, readable
+from dcnr.community.trust.readers import PUBLIC_DATA, TRUSTED_DATA, Audience
+from dcnr.community.trust.standing import WHO_READS, Standing, why_left_out
 from dcnr.ids import PeerId
-from dcnr.membership.names import invented, readable
-from dcnr.name_lists import fewer
 from dcnr.orchestrator.community.rules import reads
 from dcnr.orchestrator.effects import Effects
-from dcnr.session.record import Record
-from dcnr.trust.readers import PUBLIC_DATA, TRUSTED_DATA, Audience
-from dcnr.trust.standing import WHO_READS, Standing, why_left_out
+from dcnr.protocol.session.record import Record
 
 
 class SessionAccess:

@@ -23,13 +23,13 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
+from dcnr.community.membership.community import Community, admit
+from dcnr.community.membership.identity import is_hexadecimal, is_peer_id, may_have
+from dcnr.community.membership.invite import INVITE_ID_CHARACTERS, SECRET_CHARACTERS, invite_id
+from dcnr.community.membership.rate_limit import TokenBuckets
+from dcnr.community.trust.store_keys import VERSION_FENCE, decision_key
 from dcnr.errors import DCNRError, NotAdmitted, ProtocolError, Refused, StoreUnavailable, UnknownName, UsageError
 from dcnr.ids import PeerId, sha256_of
-from dcnr.machine import Close, StoreFailed, StoreList
-from dcnr.membership.community import Community, admit
-from dcnr.membership.identity import is_hexadecimal, is_peer_id, may_have
-from dcnr.membership.invite import INVITE_ID_CHARACTERS, SECRET_CHARACTERS, invite_id
-from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.charter_log import OpenCharterLog, StoredCharters
 from dcnr.orchestrator.community.ledger import StoredLedger
@@ -37,7 +37,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.pace import Poll
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
-from dcnr.trust.store_keys import VERSION_FENCE, decision_key
+from dcnr.protocol.machine import Close, StoreFailed, StoreList
 
 _INVITES = "community/invites/"
 _NEWS_PER_S = 0.1

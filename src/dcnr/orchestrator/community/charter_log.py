@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from dcnr.machine import Exit
-from dcnr.membership.community import Community
+from dcnr.community.membership.community import Community
+from dcnr.community.trust.store_keys import charter_key
+from dcnr.community.trust.takeover import replacement_of
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
-from dcnr.trust.store_keys import charter_key
-from dcnr.trust.takeover import replacement_of
+from dcnr.protocol.machine import Exit
 
 
 class CharterLog(Protocol):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dcnr.protocol.domains import DOMAIN_REPORT_S, DomainState
+from dcnr.protocol.messages.domains import DOMAIN_REPORT_S, DomainState
 
 _KEPT_S = 4 * DOMAIN_REPORT_S
 """Time after which the report of a gateway that has ended is forgotten."""

@@ -1,6 +1,6 @@
 """The ledger of a community in the store, to which all orchestrators append::
 
-    community/ledger/<n>                     a signed entry (:class:`dcnr.trust.ledger.LedgerEntry`)
+    community/ledger/<n>                     a signed entry (:class:`dcnr.community.trust.ledger.LedgerEntry`)
 
 Numbers have 20 digits and begin with 1. An entry whose number is a multiple of ``ledger_state_every`` contains the complete ledger
 before it. Entries are deleted when there are two such states after them.
@@ -12,19 +12,19 @@ import json
 from collections.abc import Callable, Iterable
 from dataclasses import asdict
 
+from dcnr.base.json_documents import parsing
+from dcnr.community.membership.community import Community
+from dcnr.community.membership.identity import Signer, is_signed, peer_of, sign
+from dcnr.community.trust.ledger import SETTLED_ENTRIES, Ledger, LedgerEntry, PNodeRecord, SettledWork
+from dcnr.community.trust.verdict import FAILED
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, SessionId
-from dcnr.json_documents import parsing
-from dcnr.machine import Instant, StoreDelete
-from dcnr.membership.community import Community
-from dcnr.membership.identity import Signer, is_signed, peer_of, sign
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
-from dcnr.session.log import SessionState, signed_from_json, signed_to_json
-from dcnr.trust.ledger import SETTLED_ENTRIES, Ledger, LedgerEntry, PNodeRecord, SettledWork
-from dcnr.trust.verdict import FAILED
+from dcnr.protocol.machine import Instant, StoreDelete
+from dcnr.protocol.session.log import SessionState, signed_from_json, signed_to_json
 
 LEDGER = "ledger entry"
 """Domain separation tag for the signatures of ledger entries."""

@@ -5,7 +5,7 @@
     community/certificates/<n>               a certificate or revocation, with its signature
 
 Every orchestrator reads all of them and the owners of machines, and keeps the standing of its PNodes and callers current. The rules are in
-:mod:`dcnr.trust.operators`.
+:mod:`dcnr.community.trust.operators`.
 """
 
 from __future__ import annotations
@@ -14,20 +14,26 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
+from dcnr.community.membership.community import Community
+from dcnr.community.membership.identity import is_peer_id, is_signed
+from dcnr.community.membership.roster import Node
+from dcnr.community.trust.expiry import charter_warning, trust_warning
+from dcnr.community.trust.operators import (
+    CERTIFICATE,
+    Certificates,
+    OperatorCertificate,
+    check_operator,
+    read_certificate,
+)
+from dcnr.community.trust.readers import Privacy, Reader, documents_privacy
 from dcnr.errors import DCNRError, ProtocolError, Refused, Unavailable, UnknownName, UsageError
 from dcnr.ids import PeerId, SessionId
-from dcnr.membership.community import Community
-from dcnr.membership.identity import is_peer_id, is_signed
-from dcnr.membership.roster import Node
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import Admissions, invite_key, is_invite_id
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.pace import Poll
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
-from dcnr.trust.expiry import charter_warning, trust_warning
-from dcnr.trust.operators import CERTIFICATE, Certificates, OperatorCertificate, check_operator, read_certificate
-from dcnr.trust.readers import Privacy, Reader, documents_privacy
 
 
 def certificate_key(number: int) -> str:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+from dcnr.community.membership.roster import Node
+from dcnr.community.trust.charter import LIMITS
+from dcnr.community.trust.readers import GUEST, Privacy, Reader, may_read
+from dcnr.community.trust.signatures import peer_of
 from dcnr.errors import Refused
 from dcnr.ids import PeerId
-from dcnr.membership.roster import Node
 from dcnr.orchestrator.effects import Effects
-from dcnr.session.audit_facts import AuditFacts
-from dcnr.trust.charter import LIMITS
-from dcnr.trust.readers import GUEST, Privacy, Reader, may_read
-from dcnr.trust.signatures import peer_of
+from dcnr.protocol.session.audit_facts import AuditFacts
 
 
 def forbidden(effects: Effects, network: str, dataset: str = "") -> str:
@@ -81,7 +81,7 @@ def may_serve_on_gpu(effects: Effects, node: Node) -> bool:
 
 
 def check_limit(effects: Effects, name: str, count: int) -> None:
-    """Raises :class:`Refused` if ``count`` is above this limit of the charter. See :data:`~dcnr.trust.charter.LIMITS`."""
+    """Raises :class:`Refused` if ``count`` is above this limit of the charter. See :data:`~dcnr.community.trust.charter.LIMITS`."""
     most = None if effects.community is None else effects.community.charter.limits.get(name)
     if most is not None and count > most:
         raise Refused(f"the charter limits {LIMITS[name]} to {most:,}, and this would be {count:,}")

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 from typing import Protocol
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.ids import PeerId
 from dcnr.orchestrator.data_parallel.transfers import OrderId, TransferOrders
 from dcnr.protocol import messages as m

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from dcnr.ids import PeerId
-from dcnr.machine import Instant
 from dcnr.orchestrator.data_parallel.load_balancing import Throughput
+from dcnr.protocol.machine import Instant
 
 UPLOADS_LOST = 2.0
 """Delay of a step by one lost gradient sum, in times for its upload."""

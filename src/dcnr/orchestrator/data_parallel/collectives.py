@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from dcnr.community.membership.reachability import parse_relayed
 from dcnr.ids import PeerId, shared
-from dcnr.membership.reachability import parse_relayed
 from dcnr.orchestrator.data_parallel.broadcast import WeightBroadcast
 from dcnr.orchestrator.data_parallel.transfers import OrderTimeouts, TransferOrders
 from dcnr.orchestrator.data_parallel.weight_versions import WeightVersions
 from dcnr.orchestrator.session.views import TrainingView
 from dcnr.protocol import messages as m
-from dcnr.session.grants import Grant, sender_name
-from dcnr.session.shards import shard_count, sum_bytes, trained_values
+from dcnr.protocol.session.grants import Grant, sender_name
+from dcnr.protocol.session.shards import shard_count, sum_bytes, trained_values
 
 
 class Collectives:

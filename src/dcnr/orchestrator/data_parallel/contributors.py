@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from dcnr.config import TORCH_CPU_INDEX
+from dcnr.base.limits import TORCH_CPU_INDEX
+from dcnr.community.membership.roster import Node
 from dcnr.ids import Instance, PeerId
-from dcnr.membership.roster import Node
 from dcnr.model.graph import canonical_json
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.data_parallel.load_balancing import Throughput
 from dcnr.orchestrator.placement.numeric_classes import contributor_class, offered_classes
 from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.orchestrator.session.eligibility import EXCLUDED, missing_software, other_system
 from dcnr.orchestrator.session.views import SessionView, TrainingView
 from dcnr.protocol import messages as m
-from dcnr.protocol.registration import NO_TORCH
-from dcnr.session.light_pnodes import lacks_torch
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.messages.registration import NO_TORCH
+from dcnr.protocol.session.light_pnodes import lacks_torch
 
 _FAILURE_CHARACTERS = 200
 

@@ -13,11 +13,11 @@ from dataclasses import dataclass, field
 from itertools import groupby, islice
 
 from dcnr.ids import PeerId
-from dcnr.machine import Instant
 from dcnr.model.network import Network
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment
 from dcnr.orchestrator.placement.numeric_classes import offered_classes
 from dcnr.orchestrator.placement.problem import offer_for
+from dcnr.protocol.machine import Instant
 from dcnr.protocol.messages import Capabilities
 
 CHUNK_SHARE = 0.5

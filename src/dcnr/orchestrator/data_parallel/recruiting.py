@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from dcnr.base.sizes import mb
 from dcnr.ids import PeerId
-from dcnr.machine import Instant
 from dcnr.orchestrator.placement.problem import Problem
 from dcnr.orchestrator.placement.search import place_updaters, updating_bytes
 from dcnr.orchestrator.session.moves import Moves
 from dcnr.orchestrator.session.views import TrainingView
-from dcnr.system.sizes import mb
+from dcnr.protocol.machine import Instant
 
 
 class UpdaterRecruiting:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.ids import PeerId, Sha256
 from dcnr.orchestrator.data_parallel.transfers import LATE, OrderId, TransferOrders
 from dcnr.protocol import messages as m

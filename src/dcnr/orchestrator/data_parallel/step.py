@@ -12,12 +12,10 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from dcnr.errors import ProtocolError
-from dcnr.flow import Asked
 from dcnr.ids import PeerId
-from dcnr.machine import Instant
+from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
+from dcnr.orchestrator.audit.data_parallel.step_audit import StepAudit
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WrittenSum
-from dcnr.orchestrator.data_parallel.audit.contributor_trust import ContributorTrust
-from dcnr.orchestrator.data_parallel.audit.step_audit import StepAudit
 from dcnr.orchestrator.data_parallel.churn import Churn
 from dcnr.orchestrator.data_parallel.collectives import Collectives
 from dcnr.orchestrator.data_parallel.contributors import Contributor
@@ -29,8 +27,10 @@ from dcnr.orchestrator.session.reports import Reports
 from dcnr.orchestrator.session.views import TrainingView
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.machine.flow import Asked
 from dcnr.protocol.ranges import Ranges, microbatches
-from dcnr.session.shards import shard_bytes_most, sum_bytes
+from dcnr.protocol.session.shards import shard_bytes_most, sum_bytes
 
 _Wake = Literal["change", "timer", "end"]
 

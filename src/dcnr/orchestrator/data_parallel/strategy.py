@@ -10,10 +10,9 @@ from __future__ import annotations
 import math
 from dataclasses import replace
 
+from dcnr.community.membership.roster import Node
 from dcnr.ids import PeerId
-from dcnr.machine import Instant
-from dcnr.membership.roster import Node
-from dcnr.orchestrator.data_parallel.audit.contributor_trust import ContributorTrust
+from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
 from dcnr.orchestrator.data_parallel.churn import Churn
 from dcnr.orchestrator.data_parallel.collectives import Collectives
 from dcnr.orchestrator.data_parallel.contributors import (
@@ -39,6 +38,7 @@ from dcnr.orchestrator.session.strategy import Strategy
 from dcnr.orchestrator.session.takeover import Adoption, HostProgress, Takeover
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Instant
 
 
 class DataParallel(Strategy):

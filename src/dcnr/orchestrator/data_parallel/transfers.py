@@ -8,8 +8,8 @@ from itertools import filterfalse
 from typing import Protocol
 
 from dcnr.ids import Epoch, PeerId, SessionId, Sha256
-from dcnr.machine import Instant
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Instant
 
 OnEnded = Callable[[m.Outcome], None]
 LATE = "it was not done in time"
@@ -54,7 +54,7 @@ class _OpenOrders:
 
 
 class ShardGrants(Protocol):
-    """Issues the upload grants (:mod:`dcnr.session.grants`) of gradient shards."""
+    """Issues the upload grants (:mod:`dcnr.protocol.session.grants`) of gradient shards."""
 
     def grant(self, sender: PeerId, step: int, what: m.Slice, to: PeerId) -> str:
         """Returns the grant for one shard; '' = the receiver is too old to check any."""

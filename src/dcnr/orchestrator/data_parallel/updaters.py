@@ -13,7 +13,7 @@ from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.session.takeover import Adoption, HostProgress, untouched
 from dcnr.protocol import messages as m
-from dcnr.session.log import PLACING, Kind
+from dcnr.protocol.session.log import PLACING, Kind
 
 
 class UpdaterFailover:

@@ -7,11 +7,11 @@ from functools import partial
 
 from dcnr.ids import PeerId
 from dcnr.model.memory_budget import Priority
-from dcnr.orchestrator.inference.auditor_set import AuditorSet
+from dcnr.orchestrator.audit.responses.auditor_set import AuditorSet
 from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.orchestrator.inference.turns import Holder, Loaded, Waiter
 from dcnr.orchestrator.owner import Owner
-from dcnr.protocol.inference import auditor_id
+from dcnr.protocol.messages.inference import auditor_id
 
 
 def loaded_replicas(served: ReplicaSet, *, requested: bool) -> Iterator[Loaded]:

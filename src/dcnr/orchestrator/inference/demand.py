@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from dcnr.base.name_lists import fewer
+from dcnr.community.membership.callers import BECOME_A_MEMBERS
+from dcnr.community.trust.readers import TRUSTED_DATA, Audience, Privacy, Reader, may_read, questions_privacy
 from dcnr.errors import Refused
 from dcnr.ids import PeerId
-from dcnr.membership.callers import BECOME_A_MEMBERS
-from dcnr.name_lists import fewer
 from dcnr.orchestrator.community.rules import believes_client, reads
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import UNREADABLE_WEIGHTS
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.protocol import messages as m
 from dcnr.reason_codes import LEFT_OUT
-from dcnr.trust.readers import TRUSTED_DATA, Audience, Privacy, Reader, may_read, questions_privacy
 
 _OF_A_MEMBER = "a member's, which only gets her own questions, those that people have opened, and prompts with `--audience members`"
 _OF_A_GUEST = "a guest's, which gets no questions of people, and only prompts with `--audience public`"

@@ -10,7 +10,7 @@ from dcnr.model import metrics
 from dcnr.orchestrator.inference.read_only import ReadOnlyPlacement
 from dcnr.orchestrator.steps.evaluation_schedule import OnEvaluated
 from dcnr.protocol import messages as m
-from dcnr.session.events import Evaluated
+from dcnr.protocol.session.events import Evaluated
 
 
 @dataclass(kw_only=True, eq=False)

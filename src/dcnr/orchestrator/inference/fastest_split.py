@@ -8,8 +8,8 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final
 
+from dcnr.community.membership.roster import Node, Roster
 from dcnr.ids import PeerId
-from dcnr.membership.roster import Node, Roster
 from dcnr.model.weight_formats import GGUF_FORMAT
 from dcnr.orchestrator.inference.forecasts import Forecaster
 from dcnr.orchestrator.inference.model_version import ModelVersion

@@ -5,14 +5,14 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.ids import PeerId
-from dcnr.machine import Compute, Computed, ComputeFailed, Release, TensorRef
 from dcnr.model.network import Network
 from dcnr.model.node_type import DTYPE_BYTES
 from dcnr.orchestrator.inference.read_only import RESULT
 from dcnr.orchestrator.inference.request_queue import QueuedRequest, RequestQueue, fits
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Compute, Computed, ComputeFailed, Release, TensorRef
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from dcnr.membership.roster import Node
+from dcnr.base.sizes import mb
+from dcnr.community.membership.roster import Node
 from dcnr.model.memory_budget import Demand, Priority, budget, memory_option, needed_bytes
 from dcnr.model.shared_base import adapter_bytes
 from dcnr.orchestrator.community.rules import trusts
@@ -15,8 +16,7 @@ from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica_placement import unfit
 from dcnr.orchestrator.inference.splitting import fewest_stages
 from dcnr.protocol import messages as m
-from dcnr.session.demands import replica_demand
-from dcnr.system.sizes import mb
+from dcnr.protocol.session.demands import replica_demand
 
 _SETTLED_S = 3.0
 """Time without a new PNode after which those that start or reconnect together are taken to be there."""

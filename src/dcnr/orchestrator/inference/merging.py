@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from dcnr.membership.roster import Node
+from dcnr.community.membership.roster import Node
 from dcnr.model.inference_memory import memory
 from dcnr.model.lora import INT8
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import LORA, LORA_INT8, UNMERGED_ADAPTERS
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.training.recipe import LORA, LORA_INT8, UNMERGED_ADAPTERS
 
 
 def serves_unmerged(node: Node) -> bool:

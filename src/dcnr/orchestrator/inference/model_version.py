@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
+from dcnr.community.trust.responses import WITHOUT_DATASET, served_id
 from dcnr.ids import Sha256, VNodeId
 from dcnr.model.audit_memory import least_auditor_bytes
 from dcnr.model.compatibility import required
@@ -13,6 +14,7 @@ from dcnr.model.inference_memory import memory
 from dcnr.model.kv_cache_support import kernel_families
 from dcnr.model.lora import as_unmerged
 from dcnr.model.network import Network
+from dcnr.model.recipe.dataset import TokenizerRef
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.shared_base import adapter_bytes, base_id, packed_digest
 from dcnr.model.weight_formats import WEIGHT_FORMATS
@@ -20,10 +22,8 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.inference.splitting import ModelLayout, layout_of
-from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.release import Release
-from dcnr.training.dataset import TokenizerRef
-from dcnr.trust.responses import WITHOUT_DATASET, served_id
+from dcnr.protocol.session.checkpoint import CheckpointManifest
+from dcnr.protocol.session.release import Release
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -12,16 +12,15 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
+from dcnr.community.trust.readers import GUEST, TRUSTED_DATA
 from dcnr.errors import DCNRError, Refused, Unavailable, UnknownName, UsageError
-from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
-from dcnr.machine import Instant
 from dcnr.model.weight_formats import DEFAULT_FORMAT, GGUF_FORMAT, precisions
+from dcnr.orchestrator.audit.responses.audit_queue import AuditQueue
 from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.rules import believes_client, lacks_trusted, reader_of
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference import contenders, demand
-from dcnr.orchestrator.inference.audit_queue import AuditQueue
 from dcnr.orchestrator.inference.claims import OngoingSessions, TrainingClaims
 from dcnr.orchestrator.inference.memory_advice import why_hopeless
 from dcnr.orchestrator.inference.model_version import ModelVersion
@@ -31,8 +30,9 @@ from dcnr.orchestrator.inference.turns import UNLOAD_S, Loaded, Turns, Waiter
 from dcnr.orchestrator.pace import Poll
 from dcnr.orchestrator.placement.problem import Problem
 from dcnr.protocol import messages as m
-from dcnr.session.release import CURRENT
-from dcnr.trust.readers import GUEST, TRUSTED_DATA
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.machine.flow import Flow
+from dcnr.protocol.session.release import CURRENT
 
 FindVersion = Callable[[str, str], Flow[ModelVersion]]
 """Resolves a name and a precision to the newest model version. Raises :class:`DCNRError`."""

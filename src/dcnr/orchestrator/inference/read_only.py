@@ -11,22 +11,22 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from dcnr.flow import Flow
 from dcnr.ids import SERVING, Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
 from dcnr.model.compatibility import required
 from dcnr.model.graph import canonical_json
 from dcnr.model.memory import memory
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import PORTABLE
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.placement.planner import Planner, plan
 from dcnr.orchestrator.placement.problem import Problem
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.light_pnodes import lacks_torch
-from dcnr.session.log import Base
-from dcnr.training.recipe import PORTABLE
+from dcnr.protocol.machine.flow import Flow
+from dcnr.protocol.session.checkpoint import CheckpointManifest
+from dcnr.protocol.session.light_pnodes import lacks_torch
+from dcnr.protocol.session.log import Base
 
 MakeRoom = Callable[[SessionId, Problem], Flow[bool]]
 """Unloads models for a placement that has found no room, and returns whether it has: :meth:`.ServedModels.make_room`."""

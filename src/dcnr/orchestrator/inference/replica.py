@@ -6,17 +6,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from itertools import accumulate
 
+from dcnr.community.membership.roster import Node
+from dcnr.community.trust.readers import Privacy
+from dcnr.community.trust.stages import Pipeline, layout_digest
 from dcnr.ids import Incarnation, PeerId
-from dcnr.machine import Instant
-from dcnr.membership.roster import Node
 from dcnr.orchestrator.community.rules import may_serve_on_gpu, reads, trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.splitting import Split, states_of
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import FINGERPRINT_DIGITS
-from dcnr.trust.readers import Privacy
-from dcnr.trust.stages import Pipeline, layout_digest
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.messages.inference import FINGERPRINT_DIGITS
 
 _STALLED_S = 300.0
 """Time within which a loading stage of a signing pipeline must gain one percent."""

@@ -6,19 +6,13 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from dcnr.base.sizes import mb
+from dcnr.community.membership.roster import Node, packed_bytes
+from dcnr.community.trust.readers import TRUSTED_DATA, Privacy
 from dcnr.ids import NetworkId, PeerId
-from dcnr.membership.roster import Node, packed_bytes
 from dcnr.model.compatibility import announced
 from dcnr.model.inference_memory import InferenceMemory
-from dcnr.model.weight_formats import WeightFormat
-from dcnr.orchestrator.community.rules import may_serve_on_gpu, reads, trusts
-from dcnr.orchestrator.effects import Effects
-from dcnr.protocol.heartbeats import ServingState
-from dcnr.protocol.registration import NO_TORCH
-from dcnr.session.gpu_speed import expected_speedup
-from dcnr.session.light_pnodes import is_light
-from dcnr.system.sizes import mb
-from dcnr.training.recipe import (
+from dcnr.model.recipe.recipe import (
     INFERENCE,
     LORA,
     LORA_INT8,
@@ -26,7 +20,13 @@ from dcnr.training.recipe import (
     missing_features,
     remedy_for,
 )
-from dcnr.trust.readers import TRUSTED_DATA, Privacy
+from dcnr.model.weight_formats import WeightFormat
+from dcnr.orchestrator.community.rules import may_serve_on_gpu, reads, trusts
+from dcnr.orchestrator.effects import Effects
+from dcnr.protocol.messages.heartbeats import ServingState
+from dcnr.protocol.messages.registration import NO_TORCH
+from dcnr.protocol.session.gpu_speed import expected_speedup
+from dcnr.protocol.session.light_pnodes import is_light
 
 UNREADABLE_WEIGHTS: Final = "not allowed to read these weights, which come from the community's data"
 TYPICAL_TOKENS: Final = 100

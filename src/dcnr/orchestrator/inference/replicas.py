@@ -12,9 +12,10 @@ import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from dcnr.community.membership.roster import Node
+from dcnr.community.trust.expiry import NO_TRUSTED_PNODE
+from dcnr.community.trust.readers import GUEST, TRUSTED_DATA, Privacy, may_read, strictest
 from dcnr.ids import PeerId
-from dcnr.machine import Instant
-from dcnr.membership.roster import Node
 from dcnr.orchestrator.community.rules import reads, trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.demand import left_out
@@ -31,10 +32,9 @@ from dcnr.orchestrator.inference.speed_split import SpeedSplit
 from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, same_stages, stage_rooms
 from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import FINGERPRINT_DIGITS, auditor_id
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.messages.inference import FINGERPRINT_DIGITS, auditor_id
 from dcnr.reason_codes import AUDITED_MEMBERS
-from dcnr.trust.expiry import NO_TRUSTED_PNODE
-from dcnr.trust.readers import GUEST, TRUSTED_DATA, Privacy, may_read, strictest
 
 _YIELDED = "training or another model needs the memory"
 _UNCHECKED_FAILURE = "untrusted, and its replica has failed, for a reason that `dcnr events` shows"

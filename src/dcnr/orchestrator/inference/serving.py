@@ -7,7 +7,6 @@ from typing import Any
 
 from dcnr.errors import InvalidData, Unavailable, UsageError
 from dcnr.ids import PeerId, SessionId
-from dcnr.machine import Release
 from dcnr.model import metrics
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.demand import check_asker
@@ -21,8 +20,9 @@ from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.steps.evaluation_schedule import OnEvaluated
 from dcnr.protocol import messages as m
-from dcnr.session.events import Evaluated
-from dcnr.session.log import Base
+from dcnr.protocol.machine import Release
+from dcnr.protocol.session.events import Evaluated
+from dcnr.protocol.session.log import Base
 
 
 class Serving:

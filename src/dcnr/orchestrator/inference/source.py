@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from dcnr.community.trust.readers import PUBLIC_DATA, TRUSTED_DATA, Privacy
 from dcnr.ids import DatasetId, SessionId
 from dcnr.model.compatibility import recorded
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.rewrite import for_serving, rewritten
 from dcnr.orchestrator.owner import Owner
-from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.log import Base
-from dcnr.session.record import Record
-from dcnr.session.release import Release
-from dcnr.training.recipe import Recipe
-from dcnr.trust.readers import PUBLIC_DATA, TRUSTED_DATA, Privacy
+from dcnr.protocol.session.checkpoint import CheckpointManifest
+from dcnr.protocol.session.log import Base
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import Release
 
 
 def _private() -> Privacy:

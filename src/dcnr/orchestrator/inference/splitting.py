@@ -10,7 +10,7 @@ from functools import partial
 from itertools import accumulate, chain, pairwise
 from typing import Final
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.inference_memory import ALL_SLOTS_TOKENS, KV_PAGE, TOKENS_PER_SLOT, CacheCost, kv_capacity
 from dcnr.model.kv_cache_support import serving_bytes, state_bytes, state_key

@@ -12,14 +12,14 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dcnr.ids import PeerId, SessionId
-from dcnr.machine import Instant
 from dcnr.model.memory_budget import Demand, Priority, budget
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.claims import OngoingSessions
 from dcnr.orchestrator.inference.replica import Replica
 from dcnr.orchestrator.owner import Owner
-from dcnr.session.audit_facts import ENDLESS
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.session.audit_facts import ENDLESS
 
 UNLOAD_S: Final = 15.0
 """Longest wait for a PNode to begin unloading a replica. It does not if another orchestrator leases that too."""

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.machine import Compute, Computed, ComputeFailed, Release, TensorRef
 from dcnr.model.network import Network
 from dcnr.orchestrator.inference.request_queue import QueuedRequest, RequestQueue
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Compute, Computed, ComputeFailed, Release, TensorRef
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,6 +12,7 @@ from itertools import accumulate, combinations, pairwise
 from typing import Final
 
 from dcnr.ids import PeerId
+from dcnr.model.recipe.recipe import SIGNED_TOKENS
 from dcnr.model.weight_formats import GGUF_FORMAT
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.inference.forecasts import Forecaster
@@ -19,8 +20,7 @@ from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica import Replica
 from dcnr.orchestrator.inference.splitting import Split, divide, same_stages, split_at, stage_ends, stage_rooms
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import UNTRUSTED_SPLIT_GAIN, auditor_id
-from dcnr.training.recipe import SIGNED_TOKENS
+from dcnr.protocol.messages.inference import UNTRUSTED_SPLIT_GAIN, auditor_id
 
 _FAILURES_MOST: Final = 32
 _SEARCHED_SUSPECTS: Final = 8

@@ -14,13 +14,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from dcnr.community.membership.discovery import DialTarget
 from dcnr.ids import PeerId, SessionId
-from dcnr.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, StoreList
-from dcnr.membership.discovery import DialTarget
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.store_health import READS, WRITES, StoreHealth
-from dcnr.session.leases import (
+from dcnr.protocol.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, StoreList
+from dcnr.protocol.session.leases import (
     PREFIX,
     StoredLease,
     lease_key,
@@ -103,7 +103,7 @@ class Leases:
         }
 
     def candidates(self) -> tuple[DialTarget, ...]:
-        """The other orchestrators on this store: a :class:`~dcnr.membership.discovery.Source`."""
+        """The other orchestrators on this store: a :class:`~dcnr.community.membership.discovery.Source`."""
         return tuple(DialTarget(peer=peer, addresses=lease.addresses) for peer, lease in self._observed.items())
 
     def expired(self, peer: PeerId, patience_s: float) -> bool:

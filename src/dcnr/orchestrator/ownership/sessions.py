@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
+from dcnr.community.trust.readers import Privacy
+from dcnr.community.trust.signatures import is_hexadecimal
 from dcnr.errors import DCNRError, InvalidData, ProtocolError, UnknownName, UsageError
-from dcnr.flow import Asked, Flow
 from dcnr.ids import AUDIT, SHARED, Instance, NetworkId, PeerId, SessionId
-from dcnr.machine import Instant
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.network import Network
@@ -25,10 +25,10 @@ from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.session_log import read_entries, read_state
 from dcnr.orchestrator.steps.targets import UNCOUNTED, Targets, load_targets
 from dcnr.protocol import messages as m
-from dcnr.session.log import Entry, SessionState, apply_entry, definition_key, record_key
-from dcnr.session.record import Record, ambiguous
-from dcnr.trust.readers import Privacy
-from dcnr.trust.signatures import is_hexadecimal
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.machine.flow import Asked, Flow
+from dcnr.protocol.session.log import Entry, SessionState, apply_entry, definition_key, record_key
+from dcnr.protocol.session.record import Record, ambiguous
 
 NOBODY = PeerId("")
 """Placeholder owner of a session that has a record but no log yet."""

@@ -1,4 +1,4 @@
-"""Fences a lost store against its promoted mirror, so that their histories stay apart (:mod:`dcnr.session.lineage`).
+"""Fences a lost store against its promoted mirror, so that their histories stay apart (:mod:`dcnr.protocol.session.lineage`).
 
 An orchestrator of the continued store announces the continuation to PNodes, and withdraws the sessions of the lost store from them. PNodes
 pass the statement on, and an orchestrator of the lost store that hears it exits.
@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from dcnr.community.membership.identity import is_signed, peer_of, sign
+from dcnr.community.trust.takeover import is_restore, replacement_of
 from dcnr.ids import Epoch, Instance, LogIndex, SessionId
-from dcnr.machine import Exit
-from dcnr.membership.identity import is_signed, peer_of, sign
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
-from dcnr.session.lineage import STATEMENT, SUPERSEDED, Lineage, refusal, stores_in
-from dcnr.session.log import Entry, Kind
-from dcnr.trust.takeover import is_restore, replacement_of
+from dcnr.protocol.machine import Exit
+from dcnr.protocol.session.lineage import STATEMENT, SUPERSEDED, Lineage, refusal, stores_in
+from dcnr.protocol.session.log import Entry, Kind
 
 LAST_EPOCH = 1 << 48
 """An epoch above that of any log entry, for fencing a session whose log's end may be lost."""

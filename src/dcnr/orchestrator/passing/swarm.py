@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.community.membership.reachability import is_direct, networks_of
 from dcnr.ids import PeerId
-from dcnr.machine import Instant
-from dcnr.membership.reachability import is_direct, networks_of
+from dcnr.protocol.machine import Instant
 
 ORIGIN = PeerId("")
 _INTERNET, _MACHINE = "", "/"

@@ -10,16 +10,16 @@ import math
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from dcnr.community.trust.readers import PUBLIC_DATA, TRUSTED_DATA
 from dcnr.ids import PeerId, Sha256
-from dcnr.machine import PiecesHashed, StoreHashPieces
 from dcnr.orchestrator.community.rules import reads
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.passing.swarm import ORIGIN, Route, Swarm
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.protocol import messages as m
-from dcnr.session.pieces import Piece, cut, piece_token
-from dcnr.session.tokens import SECRET_BYTES_MOST
-from dcnr.trust.readers import PUBLIC_DATA, TRUSTED_DATA
+from dcnr.protocol.machine import PiecesHashed, StoreHashPieces
+from dcnr.protocol.session.pieces import Piece, cut, piece_token
+from dcnr.protocol.session.tokens import SECRET_BYTES_MOST
 
 _CHECK_S = 2.0
 """Interval at which deadlines and the reachability of PNodes are checked while somebody downloads."""
@@ -39,7 +39,7 @@ class _Cache:
 
 
 class WeightTracker:
-    """The orchestrator's side of :mod:`dcnr.protocol.passing`."""
+    """The orchestrator's side of :mod:`dcnr.protocol.messages.passing`."""
 
     def __init__(self, effects: Effects, releases: StoredReleases) -> None:
         self._effects, self._releases = effects, releases

@@ -1,1 +1,1 @@
-"""The orchestrator's side of :mod:`dcnr.people`: it appends to their logs, stores texts, and answers their requests."""
+"""The orchestrator's side of :mod:`dcnr.community.people`: it appends to their logs, stores texts, and answers their requests."""

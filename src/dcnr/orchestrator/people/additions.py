@@ -7,6 +7,13 @@ from dataclasses import dataclass, replace
 from itertools import batched
 from typing import Any
 
+from dcnr.community.people import moderation, private, versions
+from dcnr.community.people.actions import Decision, Overtaken, outcome_of
+from dcnr.community.people.directory import Person
+from dcnr.community.people.examples import EXAMPLE_BYTES
+from dcnr.community.people.organizers import Actor
+from dcnr.community.people.submission import APPROVED, Submission
+from dcnr.community.people.submissions import Submissions, authored
 from dcnr.documents.content.editions import FIRST_READER, Succession
 from dcnr.documents.content.overlap import shared, word_pairs
 from dcnr.documents.content.passages import DocumentText, check_date, check_size
@@ -14,13 +21,6 @@ from dcnr.errors import InvalidData, Unavailable
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.rebinding import BATCH_PASSAGES, BATCH_PAUSE_S
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.people import moderation, private, versions
-from dcnr.people.actions import Decision, Overtaken, outcome_of
-from dcnr.people.directory import Person
-from dcnr.people.examples import EXAMPLE_BYTES
-from dcnr.people.organizers import Actor
-from dcnr.people.submission import APPROVED, Submission
-from dcnr.people.submissions import Submissions, authored
 from dcnr.protocol import messages as m
 
 _COMPARED_MOST = 8

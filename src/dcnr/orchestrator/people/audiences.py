@@ -9,20 +9,20 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
+from dcnr.community.people.frozen import has_withdrawn_text
+from dcnr.community.people.submissions import Submissions, is_frozen_name
+from dcnr.community.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, Privacy, documents_privacy, strictest
+from dcnr.community.trust.standing import Standing
 from dcnr.errors import Refused, Unavailable, UnknownName
 from dcnr.ids import DatasetId, is_sha256
+from dcnr.model.recipe.dataset import public_key
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.people.frozen import has_withdrawn_text
-from dcnr.people.submissions import Submissions, is_frozen_name
 from dcnr.protocol import messages as m
-from dcnr.session.record import Record
-from dcnr.session.release import release_in
-from dcnr.training.dataset import public_key
-from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, Privacy, documents_privacy, strictest
-from dcnr.trust.standing import Standing
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import release_in
 
 
 class Audiences:

@@ -7,16 +7,16 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from dcnr.community.people import joining, moderation, organizers, standing
+from dcnr.community.people.actions import Decision
+from dcnr.community.people.directory import Directory, Person
+from dcnr.community.people.log import Entry
+from dcnr.community.people.organizers import Actor
+from dcnr.community.people.votes import Votes
 from dcnr.errors import Refused, UnknownName, UsageError
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.people import joining, moderation, organizers, standing
-from dcnr.people.actions import Decision
-from dcnr.people.directory import Directory, Person
-from dcnr.people.log import Entry
-from dcnr.people.organizers import Actor
-from dcnr.people.votes import Votes
 from dcnr.protocol import messages as m
 
 _ORGANIZERS_ACTIONS = "confirm", "unconfirm", "renew", "remove"

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from itertools import islice
 
+from dcnr.community.people.corrections import in_force
+from dcnr.community.people.directory import Directory
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.people.submission import Submission
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.people.corrections import in_force
-from dcnr.people.directory import Directory
-from dcnr.people.examples import RatedExample
-from dcnr.people.submission import Submission
 from dcnr.protocol import messages as m
 
 _SERVED_MOST = 1000

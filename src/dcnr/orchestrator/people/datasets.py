@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from dcnr.errors import InvalidData
+from dcnr.model.recipe.dataset import Manifest, shard_key
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import concurrently
-from dcnr.training.dataset import Manifest, shard_key
 
 
 async def stored_datasets(effects: Effects) -> tuple[dict[str, Manifest], set[str]]:

@@ -8,6 +8,13 @@ from dataclasses import replace
 from itertools import accumulate
 from typing import Any
 
+from dcnr.community.people import moderation, set_aside, versions
+from dcnr.community.people.corrections import has_had_corrections
+from dcnr.community.people.directory import Person
+from dcnr.community.people.log import Entry, checked_id
+from dcnr.community.people.organizers import Actor
+from dcnr.community.people.submission import APPROVED, REPLACED, Submission
+from dcnr.community.people.submissions import Submissions
 from dcnr.documents.calls import READ_DOCUMENTS
 from dcnr.documents.content.passages import DOCUMENT_BYTES, DocumentText, check_date, check_year
 from dcnr.errors import Refused, Unavailable, UnknownName
@@ -16,15 +23,8 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.additions import Addition, Additions
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.people import moderation, set_aside, versions
-from dcnr.people.corrections import has_had_corrections
-from dcnr.people.directory import Person
-from dcnr.people.log import Entry, checked_id
-from dcnr.people.organizers import Actor
-from dcnr.people.submission import APPROVED, REPLACED, Submission
-from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
-from dcnr.protocol.documents import NEVER_ANY
+from dcnr.protocol.messages.documents import NEVER_ANY
 
 PRODUCER = Person(id="", name="")
 """The author of the documents that producers and organizers add."""
@@ -151,7 +151,7 @@ class StoredDocuments:
 
 
 def _in_history(state: Submissions, version: Submission) -> dict[str, Any]:
-    """Returns a version for the reply to :class:`~dcnr.protocol.documents.ListHistory`."""
+    """Returns a version for the reply to :class:`~dcnr.protocol.messages.documents.ListHistory`."""
     current = state.documents.get(version.lineage)
     return {
         "id": version.id,

@@ -1,4 +1,4 @@
-"""Answers the requests of :mod:`dcnr.protocol.erasure`.
+"""Answers the requests of :mod:`dcnr.protocol.messages.erasure`.
 
 An erasure is logged as begun before it deletes anything, and the name goes last, so that an interrupted one is seen and can be repeated.
 """
@@ -10,19 +10,19 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import Any
 
+from dcnr.community.people import erasure, labels
+from dcnr.community.people.actions import outcome_of
+from dcnr.community.people.directory import ERASED, REQUESTED, Directory, Person
+from dcnr.community.people.log import EVIDENCE, LABELS, submission_of, text_key, tombstone_key
+from dcnr.community.people.organizers import Actor, check_change
 from dcnr.errors import Refused
-from dcnr.flow import Flow
 from dcnr.orchestrator.people.changes import PeopleChanges
 from dcnr.orchestrator.people.erasure_plans import ErasurePlans
 from dcnr.orchestrator.people.labels import read_label
 from dcnr.orchestrator.people.own_data import own_data
 from dcnr.orchestrator.people.stored_log import concurrently
-from dcnr.people import erasure, labels
-from dcnr.people.actions import outcome_of
-from dcnr.people.directory import ERASED, REQUESTED, Directory, Person
-from dcnr.people.log import EVIDENCE, LABELS, submission_of, text_key, tombstone_key
-from dcnr.people.organizers import Actor, check_change
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine.flow import Flow
 
 
 @dataclass(eq=False, repr=False)

@@ -8,6 +8,16 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from dcnr.community.people import corrections, moderation, versions
+from dcnr.community.people.directory import Directory, Person
+from dcnr.community.people.erasure import Plan, digest, is_name_of
+from dcnr.community.people.set_aside import SetAside
+from dcnr.community.people.submission import APPROVED, REPLACED, WITHDRAWN, Submission
+from dcnr.community.people.submissions import is_frozen_name
+from dcnr.community.people.votes import Votes
+from dcnr.community.trust.evidence import PREFIX as EVIDENCE
+from dcnr.community.trust.evidence import described, description_key
+from dcnr.community.trust.responses import WrongResponse
 from dcnr.errors import ProtocolError
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
@@ -18,16 +28,6 @@ from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.people import corrections, moderation, versions
-from dcnr.people.directory import Directory, Person
-from dcnr.people.erasure import Plan, digest, is_name_of
-from dcnr.people.set_aside import SetAside
-from dcnr.people.submission import APPROVED, REPLACED, WITHDRAWN, Submission
-from dcnr.people.submissions import is_frozen_name
-from dcnr.people.votes import Votes
-from dcnr.trust.evidence import PREFIX as EVIDENCE
-from dcnr.trust.evidence import described, description_key
-from dcnr.trust.responses import WrongResponse
 
 _ID_DIGITS = 12
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dcnr.membership.identity import peer_of
+from dcnr.community.membership.identity import peer_of
+from dcnr.community.people.directory import Directory
+from dcnr.community.people.log import Entry
 from dcnr.orchestrator.effects import Effects
-from dcnr.people.directory import Directory
-from dcnr.people.log import Entry
 from dcnr.protocol import messages as m
 
 

@@ -7,16 +7,16 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+from dcnr.community.people import joining, standing
+from dcnr.community.people.actions import outcome_of
+from dcnr.community.people.directory import KEY_PREFIX, Directory, JoinLink, Person
+from dcnr.community.people.organizers import Actor, may_change
 from dcnr.errors import UsageError
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.changes import PeopleChanges
 from dcnr.orchestrator.people.gateways import link_url
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.people import joining, standing
-from dcnr.people.actions import outcome_of
-from dcnr.people.directory import KEY_PREFIX, Directory, JoinLink, Person
-from dcnr.people.organizers import Actor, may_change
 from dcnr.protocol import messages as m
 
 

@@ -1,11 +1,11 @@
-"""Reads, writes and deletes the objects of :mod:`dcnr.people.labels`."""
+"""Reads, writes and deletes the objects of :mod:`dcnr.community.people.labels`."""
 
 from __future__ import annotations
 
-from dcnr.machine import StoreDelete
+from dcnr.community.people import labels
+from dcnr.community.people.log import TOMBSTONE, Entry, text_key, tombstone_key
 from dcnr.orchestrator.effects import Effects
-from dcnr.people import labels
-from dcnr.people.log import TOMBSTONE, Entry, text_key, tombstone_key
+from dcnr.protocol.machine import StoreDelete
 
 
 async def read_label(effects: Effects, label: str) -> str:

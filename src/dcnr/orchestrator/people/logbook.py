@@ -6,9 +6,9 @@ import heapq
 from collections.abc import Sequence
 from typing import Any
 
+from dcnr.community.people.directory import Change, Directory
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.people.directory import Change, Directory
-from dcnr.session.release import Switch
+from dcnr.protocol.session.release import Switch
 
 _PAGE = 100
 """Entries in one reply."""

@@ -1,4 +1,4 @@
-"""Answers the requests of :mod:`dcnr.protocol.machines`, and gives a machine that joins with a member's own invite to her."""
+"""Answers the requests of :mod:`dcnr.protocol.messages.machines`, and gives a machine that joins with a member's own invite to her."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+from dcnr.community.membership.community import Community
+from dcnr.community.membership.identity import is_peer_id
+from dcnr.community.membership.invite import invite_id
+from dcnr.community.membership.names import invented, readable
+from dcnr.community.people import machines
+from dcnr.community.people.directory import Directory, Person
+from dcnr.community.people.log import Entry
+from dcnr.community.people.organizers import Actor, check_change
+from dcnr.community.trust.readers import GUEST
 from dcnr.errors import Unavailable, UnknownName
-from dcnr.flow import Flow
 from dcnr.ids import PeerId
-from dcnr.machine import StoreHint
-from dcnr.membership.community import Community
-from dcnr.membership.identity import is_peer_id
-from dcnr.membership.invite import invite_id
-from dcnr.membership.names import invented, readable
 from dcnr.orchestrator.community.admissions import Admissions, StoreCopy, is_invite_id
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog
-from dcnr.people import machines
-from dcnr.people.directory import Directory, Person
-from dcnr.people.log import Entry
-from dcnr.people.organizers import Actor, check_change
 from dcnr.protocol import messages as m
-from dcnr.trust.readers import GUEST
+from dcnr.protocol.machine import StoreHint
+from dcnr.protocol.machine.flow import Flow
 
 _LENDING_VALID_S = 7 * 86400
 """Time for which a member's command admits her machine: enough to get to it, and to install DCNR there."""

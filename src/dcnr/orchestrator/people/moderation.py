@@ -5,18 +5,18 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any
 
+from dcnr.community.people import moderation, private, reviews, versions
+from dcnr.community.people.directory import Directory
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.people.log import Entry
+from dcnr.community.people.organizers import Actor
+from dcnr.community.people.submission import PENDING, UNANSWERED, WITHDRAWN, Submission
 from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import UsageError
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.rebinding import Rebinding
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import PAGE, StoredSubmissions
-from dcnr.people import moderation, private, reviews, versions
-from dcnr.people.directory import Directory
-from dcnr.people.examples import RatedExample
-from dcnr.people.log import Entry
-from dcnr.people.organizers import Actor
-from dcnr.people.submission import PENDING, UNANSWERED, WITHDRAWN, Submission
 from dcnr.protocol import messages as m
 
 _SCANNED_EXAMPLES, _SCANNED_DOCUMENTS = 500, 10

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from dcnr.community.people.directory import Person
+from dcnr.community.people.submission import Submission
+from dcnr.community.people.votes import Votes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.people.directory import Person
-from dcnr.people.submission import Submission
-from dcnr.people.votes import Votes
 
 _PAGE = 100
 """Submissions and reviews in one page: at most 3.2 MiB. A page ends after a document, which can be as large."""

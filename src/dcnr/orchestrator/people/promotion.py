@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from dcnr.community.people.actions import Decision
+from dcnr.community.people.switching import Order
+from dcnr.community.people.votes import OPEN, WON, Votes
 from dcnr.errors import Refused
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog
-from dcnr.people.actions import Decision
-from dcnr.people.switching import Order
-from dcnr.people.votes import OPEN, WON, Votes
 from dcnr.protocol import messages as m
-from dcnr.session.release import Release, Releases
+from dcnr.protocol.session.release import Release, Releases
 
 
 class Promoter(Protocol):

@@ -1,4 +1,4 @@
-"""A standby's submissions and withdrawals, which wait in its queue (:mod:`dcnr.session.standby`) until the store is back."""
+"""A standby's submissions and withdrawals, which wait in its queue (:mod:`dcnr.protocol.session.standby`) until the store is back."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
+from dcnr.community.people import versions
+from dcnr.community.people.actions import Overtaken, outcome_of
+from dcnr.community.people.directory import Person
+from dcnr.community.people.examples import RatedExample, check_batch
+from dcnr.community.people.submission import Submission
+from dcnr.community.people.submissions import Submissions
 from dcnr.errors import NoCapacity, StoreUnavailable, UnknownName
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.people import versions
-from dcnr.people.actions import Overtaken, outcome_of
-from dcnr.people.directory import Person
-from dcnr.people.examples import RatedExample, check_batch
-from dcnr.people.submission import Submission
-from dcnr.people.submissions import Submissions
-from dcnr.session.standby import QUEUE, RETRACT, SUBMIT, queue_key
+from dcnr.protocol.session.standby import QUEUE, RETRACT, SUBMIT, queue_key
 
 WAITING = "waiting"
 """The status of a submission in a standby's queue."""

@@ -12,19 +12,19 @@ from functools import partial
 from itertools import chain
 from typing import Any, NamedTuple
 
+from dcnr.community.people import corrections
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.people.log import Entry
+from dcnr.community.people.rebinding import Change, rebinding, rests_on
+from dcnr.community.people.submission import APPROVED, OUTDATED, PENDING, WITHDRAWN, Submission
+from dcnr.community.people.submissions import Submissions
 from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.documents.language.terms import terms
-from dcnr.flow import Flow
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.queued_submissions import QueuedSubmissions
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import PAGE, StoredSubmissions
-from dcnr.people import corrections
-from dcnr.people.examples import RatedExample
-from dcnr.people.log import Entry
-from dcnr.people.rebinding import Change, rebinding, rests_on
-from dcnr.people.submission import APPROVED, OUTDATED, PENDING, WITHDRAWN, Submission
-from dcnr.people.submissions import Submissions
+from dcnr.protocol.machine.flow import Flow
 
 BATCH_PASSAGES = 25
 """Passages that are compared with others without a pause: some 50 ms in the longest document."""

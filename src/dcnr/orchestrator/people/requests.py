@@ -1,4 +1,4 @@
-"""Answers the requests of :mod:`dcnr.protocol.people`: authenticates the person, manages the directory, and assembles provenance."""
+"""Answers the requests of :mod:`dcnr.protocol.messages.people`: authenticates the person, manages the directory, and assembles provenance."""
 
 from __future__ import annotations
 
@@ -11,11 +11,18 @@ from functools import partial
 from itertools import cycle, groupby
 from typing import Any
 
+from dcnr.community.membership.community import NO_COMMUNITY
+from dcnr.community.membership.names import invented
+from dcnr.community.people.corrections import unanswered
+from dcnr.community.people.directory import OWNER, Directory, Person
+from dcnr.community.people.examples import checked_ids
+from dcnr.community.people.joining import not_confirmed
+from dcnr.community.people.log import checked_id, checked_time
+from dcnr.community.people.machines import owner_of
+from dcnr.community.people.organizers import Actor, check_organizer
+from dcnr.community.trust.readers import TRUSTED, Audience, Privacy, charter_audience, may_read, questions_privacy
 from dcnr.errors import Unavailable, UnknownName, UsageError
-from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
-from dcnr.membership.community import NO_COMMUNITY
-from dcnr.membership.names import invented
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
@@ -39,17 +46,10 @@ from dcnr.orchestrator.people.training_record import audits
 from dcnr.orchestrator.people.trainings import Trainings
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.people.corrections import unanswered
-from dcnr.people.directory import OWNER, Directory, Person
-from dcnr.people.examples import checked_ids
-from dcnr.people.joining import not_confirmed
-from dcnr.people.log import checked_id, checked_time
-from dcnr.people.machines import owner_of
-from dcnr.people.organizers import Actor, check_organizer
 from dcnr.protocol import messages as m
-from dcnr.session.release import Release, training_key
-from dcnr.session.standby import RETRACT, SUBMIT
-from dcnr.trust.readers import TRUSTED, Audience, Privacy, charter_audience, may_read, questions_privacy
+from dcnr.protocol.machine.flow import Flow
+from dcnr.protocol.session.release import Release, training_key
+from dcnr.protocol.session.standby import RETRACT, SUBMIT
 
 
 class People:

@@ -1,4 +1,4 @@
-"""Keeps a state machine of :mod:`dcnr.people` in step with its log in the store, and appends its decisions.
+"""Keeps a state machine of :mod:`dcnr.community.people` in step with its log in the store, and appends its decisions.
 
 A snapshot is a cache of a replay. Its first line has format, position, witnesses and the unlabeled entries, and the others have the state's rows.
 *Witnesses* are the hashes of the newest and of the damaged entries. The log has others if it was replaced, cut short or repaired since.
@@ -14,17 +14,17 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
+from dcnr.community.people import labels
+from dcnr.community.people.actions import Decision, outcome_of
+from dcnr.community.people.log import SNAPSHOT_FORMAT, SNAPSHOTS, Entry, LogState
 from dcnr.errors import Unavailable
-from dcnr.flow import Asked, Flow
 from dcnr.ids import sha256_of
-from dcnr.machine import StoreCreate, StoreCreated, StoreDelete
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.labels import discard_label, read_label, store_label
 from dcnr.orchestrator.shared_log import SharedLog
-from dcnr.people import labels
-from dcnr.people.actions import Decision, outcome_of
-from dcnr.people.log import SNAPSHOT_FORMAT, SNAPSHOTS, Entry, LogState
+from dcnr.protocol.machine import StoreCreate, StoreCreated, StoreDelete
+from dcnr.protocol.machine.flow import Asked, Flow
 
 _WAITING_MOST = 256
 """Most requests that wait for one log. At 100 ms per append to an S3 store, the last one just meets its deadline."""
@@ -92,7 +92,7 @@ class StoredLog[S: LogState]:
         return self.state
 
     async def act(self, decide: Callable[[S], Decision]) -> dict[str, Any]:
-        """Like :meth:`commit`, for a person's action. Returns the :func:`~dcnr.people.actions.outcome_of` the decision that has counted."""
+        """Like :meth:`commit`, for a person's action. Returns the :func:`~dcnr.community.people.actions.outcome_of` the decision that has counted."""
         await self._lock()
         try:
             await self._catch_up()

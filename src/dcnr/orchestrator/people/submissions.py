@@ -13,21 +13,14 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from dcnr.documents.content.passages import DocumentText
-from dcnr.errors import InvalidData, NoCapacity, StoreUnavailable, Unavailable
-from dcnr.ids import sha256_of
-from dcnr.machine import StoreDelete
-from dcnr.membership.rate_limit import TokenBuckets
-from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.people.labels import revealed
-from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
-from dcnr.people import labels, moderation, private, reviews, versions
-from dcnr.people.actions import Overtaken, outcome_of
-from dcnr.people.corrections import has_short_question, kind_of
-from dcnr.people.directory import Person
-from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
-from dcnr.people.history import FIRST_COUNT_HOURS, HOUR_S
-from dcnr.people.log import (
+from dcnr.community.membership.rate_limit import TokenBuckets
+from dcnr.community.people import labels, moderation, private, reviews, versions
+from dcnr.community.people.actions import Overtaken, outcome_of
+from dcnr.community.people.corrections import has_short_question, kind_of
+from dcnr.community.people.directory import Person
+from dcnr.community.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
+from dcnr.community.people.history import FIRST_COUNT_HOURS, HOUR_S
+from dcnr.community.people.log import (
     DOCUMENT,
     LABELS,
     TEXT_PREFIXES,
@@ -39,11 +32,18 @@ from dcnr.people.log import (
     text_keys,
     tombstone_key,
 )
-from dcnr.people.submission import PENDING, REJECTED, REMOVED, WITHDRAWN, Submission
-from dcnr.people.submissions import DATASET, Submissions, authored
+from dcnr.community.people.submission import PENDING, REJECTED, REMOVED, WITHDRAWN, Submission
+from dcnr.community.people.submissions import DATASET, Submissions, authored
+from dcnr.documents.content.passages import DocumentText
+from dcnr.errors import InvalidData, NoCapacity, StoreUnavailable, Unavailable
+from dcnr.ids import sha256_of
+from dcnr.model.recipe.dataset import manifest_key
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.labels import revealed
+from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.protocol import messages as m
-from dcnr.protocol.people import FOLLOWED_MOST
-from dcnr.training.dataset import manifest_key
+from dcnr.protocol.machine import StoreDelete
+from dcnr.protocol.messages.people import FOLLOWED_MOST
 
 PAGE = 20
 """Submissions in one page of a list for people."""

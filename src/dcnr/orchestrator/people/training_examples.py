@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from dcnr.community.people.examples import NONE_EVERY, RatedExample
+from dcnr.community.people.submissions import Submissions
+from dcnr.community.people.votes import Votes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.people.examples import NONE_EVERY, RatedExample
-from dcnr.people.submissions import Submissions
-from dcnr.people.votes import Votes
 
 _SAMPLE = 32
 """Examples that are read to estimate the length of all."""

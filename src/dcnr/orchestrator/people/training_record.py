@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from dcnr.community.membership.names import readable
 from dcnr.ids import SessionId
-from dcnr.membership.names import readable
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner

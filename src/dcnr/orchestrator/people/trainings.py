@@ -1,4 +1,4 @@
-"""Records training requests, and says what they need next. :mod:`dcnr.roles.training_requests` carries that out."""
+"""Records training requests, and says what they need next. :mod:`dcnr.orchestrator.process.training_requests` carries that out."""
 
 from __future__ import annotations
 
@@ -6,6 +6,14 @@ from dataclasses import asdict
 from itertools import count
 from typing import Any
 
+from dcnr.community.people import trainings
+from dcnr.community.people.actions import Decision, Overtaken, outcome_of
+from dcnr.community.people.log import Entry
+from dcnr.community.people.organizers import Actor
+from dcnr.community.people.switching import SWITCHED, Order, seen_of, unneeded_rollback
+from dcnr.community.people.trainings import ACTIVE, CANCELED, NONCE_PREFIX, SESSION_SUFFIX, Training
+from dcnr.community.people.votes import QUOTA, WON, Votes
+from dcnr.community.trust.expiry import NO_TRUSTED_PNODE
 from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
@@ -16,16 +24,8 @@ from dcnr.orchestrator.people.time_left import TimeLeft
 from dcnr.orchestrator.people.training_examples import estimated_size, has_retracted, unvoted
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.phase import ONGOING, Phase
-from dcnr.people import trainings
-from dcnr.people.actions import Decision, Overtaken, outcome_of
-from dcnr.people.log import Entry
-from dcnr.people.organizers import Actor
-from dcnr.people.switching import SWITCHED, Order, seen_of, unneeded_rollback
-from dcnr.people.trainings import ACTIVE, CANCELED, NONCE_PREFIX, SESSION_SUFFIX, Training
-from dcnr.people.votes import QUOTA, WON, Votes
 from dcnr.protocol import messages as m
-from dcnr.session.release import CURRENT
-from dcnr.trust.expiry import NO_TRUSTED_PNODE
+from dcnr.protocol.session.release import CURRENT
 
 PREPARING, TRAINING, RECOVERING, OPENING = "preparing", "training", "recovering", "opening"
 _ID_CHARACTERS = 64

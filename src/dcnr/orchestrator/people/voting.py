@@ -6,18 +6,18 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
+from dcnr.community.people.directory import OWNER, Directory
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.people.submission import APPROVED
+from dcnr.community.people.switching import fate
+from dcnr.community.people.votes import Ballot, Vote, Votes
 from dcnr.errors import Refused
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.people.directory import OWNER, Directory
-from dcnr.people.examples import RatedExample
-from dcnr.people.submission import APPROVED
-from dcnr.people.switching import fate
-from dcnr.people.votes import Ballot, Vote, Votes
 from dcnr.protocol import messages as m
-from dcnr.session.release import CURRENT
+from dcnr.protocol.session.release import CURRENT
 
 _DRAWS = 200
 """Held-out prompts that are tried for a ballot: twice the largest quota."""

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 
+from dcnr.base.sizes import mb
+from dcnr.community.membership.roster import Node
 from dcnr.ids import PeerId
-from dcnr.membership.roster import Node
 from dcnr.orchestrator.audit.findings import TRAINING_FLOPS
 from dcnr.orchestrator.audit.pipeline.twins import Twins
 from dcnr.orchestrator.phase import Phase
@@ -27,7 +28,6 @@ from dcnr.orchestrator.session.takeover import Adoption, HostProgress, Takeover
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
-from dcnr.system.sizes import mb
 
 
 class PipelineParallel(Strategy):

@@ -10,19 +10,19 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
+from dcnr.base.sizes import mb
+from dcnr.community.trust.tolerance import why_not_mixed
 from dcnr.ids import PeerId
 from dcnr.model.int8_memory import recomputed_bytes
 from dcnr.model.memory import RECOMPUTED_WORK
+from dcnr.model.recipe.recipe import MIXED, MIXED_GRADIENT_BITS, PORTABLE
 from dcnr.orchestrator.placement.cost import SLOWEST_GFLOPS, units_of
 from dcnr.orchestrator.placement.numeric_classes import contributor_class, offered_classes
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
 from dcnr.orchestrator.placement.refusals import possible_contributors, usable
 from dcnr.orchestrator.placement.search import place_updaters, updating_bytes
-from dcnr.session import shards
-from dcnr.system.sizes import mb
-from dcnr.training.recipe import MIXED, MIXED_GRADIENT_BITS, PORTABLE
-from dcnr.trust.tolerance import why_not_mixed
+from dcnr.protocol.session import shards
 
 ROUNDING_FLOPS, CODING_FLOPS, UPDATE_FLOPS = 600, 250, 1000
 """Cost per gradient value of quantizing and adding it, of encoding or decoding it, and of its AdamW update, in FLOPs of a matrix

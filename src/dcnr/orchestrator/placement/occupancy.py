@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from dcnr.training.recipe import Recipe
+from dcnr.model.recipe.recipe import Recipe
 
 
 def idle_cores(recipe: Recipe, threads: Collection[int]) -> str:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
+from dcnr.community.membership.roster import Node
+from dcnr.community.trust.ledger import Ledger
 from dcnr.errors import InvalidData
-from dcnr.flow import Asked
 from dcnr.ids import DatasetId, PeerId
-from dcnr.machine import Plan, Planned
-from dcnr.membership.roster import Node
 from dcnr.model.network import Network
+from dcnr.model.recipe.origin import can_read
+from dcnr.model.recipe.recipe import RELEASES, Recipe
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.placement.problem import (
@@ -22,11 +23,10 @@ from dcnr.orchestrator.placement.problem import (
     fill_of,
     training_problem,
 )
-from dcnr.session.record import Record
-from dcnr.session.release import release_in
-from dcnr.training.origin import can_read
-from dcnr.training.recipe import RELEASES, Recipe
-from dcnr.trust.ledger import Ledger
+from dcnr.protocol.machine import Plan, Planned
+from dcnr.protocol.machine.flow import Asked
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import release_in
 
 Age = tuple[float, str]
 

@@ -6,18 +6,18 @@ import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from dcnr.config import LIMITS
+from dcnr.base.limits import LIMITS
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.compatibility import announced
 from dcnr.model.group_partition import Capacity, VNodes, cut
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.memory import contributor_bytes
 from dcnr.model.network import Network
+from dcnr.model.recipe.dataset import Manifest
+from dcnr.model.recipe.recipe import LORA_INT8, MIXED, Recipe
 from dcnr.protocol.messages import Capabilities, ServingGpu
-from dcnr.session.light_pnodes import is_light
-from dcnr.session.memory import hosted_bytes
-from dcnr.training.dataset import Manifest
-from dcnr.training.recipe import LORA_INT8, MIXED, Recipe
+from dcnr.protocol.session.light_pnodes import is_light
+from dcnr.protocol.session.memory import hosted_bytes
 
 LINK_BYTES_PER_S = 8e8
 """Bandwidth assumed for a connection that is not known to be slower (measured on loopback with TLS)."""
@@ -38,7 +38,7 @@ class Candidate:
     node_types: frozenset[str] = frozenset()
     """Compatibility tags of the PNode's node types (:mod:`dcnr.model.compatibility`); empty = not compared."""
     features: frozenset[str] | None = None
-    """Entries of ``dcnr.training.recipe.FEATURES`` that the PNode supports; ``None`` = not compared."""
+    """Entries of ``dcnr.model.recipe.recipe.FEATURES`` that the PNode supports; ``None`` = not compared."""
     trusted: bool = True
     contributing_class: str = ""
     """The PNode's numeric class as a contributor or updater in data-parallel training; '' = it cannot take part."""
@@ -80,7 +80,7 @@ class Candidate:
 def candidate(
     peer: PeerId, offered: Capabilities, memory_bytes: int, *, trusted: bool = True, upload_bytes_per_s: float = 0.0
 ) -> Candidate:
-    """Builds a candidate from a PNode's capabilities. ``upload_bytes_per_s``: see :class:`dcnr.membership.roster.UploadSpeed`."""
+    """Builds a candidate from a PNode's capabilities. ``upload_bytes_per_s``: see :class:`dcnr.community.membership.roster.UploadSpeed`."""
     return Candidate(
         peer=peer,
         numeric_class=offered.numeric_class,
@@ -162,7 +162,7 @@ class Problem:
     node_types: frozenset[str] = frozenset()
     """Compatibility tags of the node types that a PNode must have."""
     features: tuple[str, ...] = ()
-    """Entries of ``dcnr.training.recipe.FEATURES`` that a PNode must support."""
+    """Entries of ``dcnr.model.recipe.recipe.FEATURES`` that a PNode must support."""
     weight_gradients: str = "microbatch"
     gradient_bits: int = 0
     delta_bits: int = 0

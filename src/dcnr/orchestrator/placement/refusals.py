@@ -6,12 +6,9 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
 
-from dcnr.name_lists import fewer
-from dcnr.orchestrator.placement.cost import memory_of, need_of
-from dcnr.orchestrator.placement.problem import Candidate, Problem
-from dcnr.orchestrator.placement.units import Unit
-from dcnr.system.sizes import mb
-from dcnr.training.recipe import (
+from dcnr.base.name_lists import fewer
+from dcnr.base.sizes import mb
+from dcnr.model.recipe.recipe import (
     HOME_LINKS,
     LORA_INT8,
     PORTABLE,
@@ -19,6 +16,9 @@ from dcnr.training.recipe import (
     missing_features,
     remedy_for,
 )
+from dcnr.orchestrator.placement.cost import memory_of, need_of
+from dcnr.orchestrator.placement.problem import Candidate, Problem
+from dcnr.orchestrator.placement.units import Unit
 
 _INSTEAD = {
     frozenset({SEPARATE_WEIGHT_GRADIENTS}): "--weight-gradients microbatch",

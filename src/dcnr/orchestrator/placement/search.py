@@ -12,8 +12,10 @@ from dataclasses import replace
 from functools import partial
 from itertools import combinations
 
+from dcnr.base.sizes import mb
 from dcnr.ids import PeerId
 from dcnr.model.group_partition import VNodes
+from dcnr.model.recipe.recipe import PORTABLE
 from dcnr.orchestrator.placement.cost import (
     SLOWEST_GFLOPS,
     Stages,
@@ -27,8 +29,6 @@ from dcnr.orchestrator.placement.numeric_classes import offered_classes, session
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
 from dcnr.orchestrator.placement.refusals import memory_saving_hint, missing_memory, possible_contributors, usable
 from dcnr.orchestrator.placement.units import merged, paired
-from dcnr.system.sizes import mb
-from dcnr.training.recipe import PORTABLE
 
 IMPROVE_MOST = 1500
 """Largest placement problem, in units x (units + PNodes), that gets a local search. A placement then takes up to 0.6 s (measured)."""

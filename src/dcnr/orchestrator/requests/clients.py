@@ -10,6 +10,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from dcnr.community.trust.read_requests import CheckRead
+from dcnr.community.trust.readers import GUEST, Reader
+from dcnr.community.trust.standing import WITHDRAWN_TEXT
 from dcnr.errors import (
     CorruptObject,
     InvalidData,
@@ -23,11 +26,11 @@ from dcnr.errors import (
     UnknownName,
     UsageError,
 )
-from dcnr.flow import Asked, Flow, NoAnswer
 from dcnr.ids import LogIndex, PeerId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, from_canonical_json
 from dcnr.model.network import Network
+from dcnr.model.recipe import dataset
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.rules import check_charter, check_limit, has_role
@@ -54,11 +57,8 @@ from dcnr.orchestrator.requests.releases.dispatch import ReleaseRequests
 from dcnr.orchestrator.session_log import read_entries, replay
 from dcnr.orchestrator.steps.targets import load_targets
 from dcnr.protocol import messages as m
-from dcnr.session.log import Extension, definition_key
-from dcnr.training import dataset
-from dcnr.trust.read_requests import CheckRead
-from dcnr.trust.readers import GUEST, Reader
-from dcnr.trust.standing import WITHDRAWN_TEXT
+from dcnr.protocol.machine.flow import Asked, Flow, NoAnswer
+from dcnr.protocol.session.log import Extension, definition_key
 
 
 class Clients:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from dataclasses import replace
 
+from dcnr.community.trust.standing import WITHDRAWN_TEXT
+from dcnr.community.trust.tolerance import why_not_mixed
 from dcnr.errors import (
     CorruptObject,
     InvalidNetwork,
@@ -22,6 +24,10 @@ from dcnr.model.compatibility import recorded, required
 from dcnr.model.lora import LoRA, check_base, check_continued, is_lora
 from dcnr.model.memory_budget import memory_option, needed_bytes
 from dcnr.model.network import Network
+from dcnr.model.recipe import dataset
+from dcnr.model.recipe.columns import reading
+from dcnr.model.recipe.fit import context_of, same_weights
+from dcnr.model.recipe.recipe import LORA_INT8, PORTABLE, Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.tensor_types import check_frozen
 from dcnr.orchestrator.community.rules import check_charter, check_limit
@@ -34,19 +40,13 @@ from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.steps.targets import load_targets, valid_targets_per_row
 from dcnr.orchestrator.unchecked_weights import copy_of
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import CheckpointManifest, checkpoint_named
-from dcnr.session.demands import least_training_demand
-from dcnr.session.log import SessionState, manifest_key, object_key, record_key
-from dcnr.session.notices import with_model_name
-from dcnr.session.numbering import Learned, check_numbers
-from dcnr.session.record import InitialCheckpoint, Record, check_name
-from dcnr.session.release import release_in
-from dcnr.training import dataset
-from dcnr.training.columns import reading
-from dcnr.training.fit import context_of, same_weights
-from dcnr.training.recipe import LORA_INT8, PORTABLE, Recipe
-from dcnr.trust.standing import WITHDRAWN_TEXT
-from dcnr.trust.tolerance import why_not_mixed
+from dcnr.protocol.session.checkpoint import CheckpointManifest, checkpoint_named
+from dcnr.protocol.session.demands import least_training_demand
+from dcnr.protocol.session.log import SessionState, manifest_key, object_key, record_key
+from dcnr.protocol.session.notices import with_model_name
+from dcnr.protocol.session.numbering import Learned, check_numbers
+from dcnr.protocol.session.record import InitialCheckpoint, Record, check_name
+from dcnr.protocol.session.release import release_in
 
 
 class Creation:

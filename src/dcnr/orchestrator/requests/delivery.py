@@ -1,23 +1,23 @@
-"""Applies the queue that a standby delivers (:mod:`dcnr.session.standby`): people's submissions and withdrawals, and audit findings."""
+"""Applies the queue that a standby delivers (:mod:`dcnr.protocol.session.standby`): people's submissions and withdrawals, and audit findings."""
 
 from __future__ import annotations
 
 import json
 from typing import Any
 
+from dcnr.community.people.examples import RatedExample
+from dcnr.community.people.log import checked_id, checked_time
+from dcnr.community.trust.readers import TRUSTED_DATA
+from dcnr.community.trust.responses import privacy_from_json
 from dcnr.errors import InvalidData, ProtocolError, UnknownName
+from dcnr.orchestrator.audit.responses.audits import ResponseAudits
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.audits import ResponseAudits
 from dcnr.orchestrator.requests.clients import Clients
-from dcnr.people.examples import RatedExample
-from dcnr.people.log import checked_id, checked_time
 from dcnr.protocol import messages as m
-from dcnr.session.log import signed_from_json
-from dcnr.session.standby import FINDING, RETRACT, SUBMIT
-from dcnr.trust.readers import TRUSTED_DATA
-from dcnr.trust.responses import privacy_from_json
+from dcnr.protocol.session.log import signed_from_json
+from dcnr.protocol.session.standby import FINDING, RETRACT, SUBMIT
 
 
 async def deliver(

@@ -10,8 +10,8 @@ from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.models import FindVersion
 from dcnr.orchestrator.owner import Owner
 from dcnr.protocol import messages as m
-from dcnr.session.demands import least_training_demand
-from dcnr.session.release import CURRENT, release_in
+from dcnr.protocol.session.demands import least_training_demand
+from dcnr.protocol.session.release import CURRENT, release_in
 
 
 async def fit_of_model(name: str, find: FindVersion) -> m.Fit:

@@ -9,9 +9,10 @@ from heapq import merge
 from itertools import takewhile
 from typing import Any
 
+from dcnr.community.membership.guest_view import event_privacy
+from dcnr.community.trust.readers import PUBLIC_DATA, Reader, documents_privacy, may_read
 from dcnr.errors import Refused
 from dcnr.ids import SessionId
-from dcnr.membership.guest_view import event_privacy
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
@@ -19,8 +20,7 @@ from dcnr.orchestrator.phase import Phase
 from dcnr.orchestrator.requests.reading import check_reader
 from dcnr.orchestrator.store_health import RECOVERED, STALLED, StoreHealth
 from dcnr.protocol import messages as m
-from dcnr.session import events
-from dcnr.trust.readers import PUBLIC_DATA, Reader, documents_privacy, may_read
+from dcnr.protocol.session import events
 
 
 @dataclass(slots=True, kw_only=True)

@@ -9,14 +9,14 @@ from dcnr.errors import DCNRError, NotFound, NotInThisVersion, Unavailable, Unkn
 from dcnr.ids import NetworkId
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.network import Network
+from dcnr.model.recipe.release_metadata import is_unmerged
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.merging import must_merge
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.session.release import Release
-from dcnr.training.release_metadata import is_unmerged
+from dcnr.protocol.session.release import Release
 
 _SUGGESTED_RELEASES = 3
 """Number of a model's newest releases that an error message suggests."""

@@ -5,20 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from dcnr.errors import NotFound, Refused, StoreUnavailable
-from dcnr.ids import PeerId, SessionId, Sha256, is_sha256, is_temporary
-from dcnr.membership.callers import BECOME_A_MEMBERS, STARTING
-from dcnr.membership.community import Community
-from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.owner import Owner
-from dcnr.orchestrator.ownership.sessions import Sessions
-from dcnr.orchestrator.people.audiences import Audiences
-from dcnr.orchestrator.releases import StoredReleases
-from dcnr.session.record import Record
-from dcnr.session.release import weights_key
-from dcnr.trust.evidence import described, description_key, privacy_of
-from dcnr.trust.read_requests import CheckRead, ReadAllowed
-from dcnr.trust.readers import (
+from dcnr.community.membership.callers import BECOME_A_MEMBERS, STARTING
+from dcnr.community.membership.community import Community
+from dcnr.community.trust.evidence import described, description_key, privacy_of
+from dcnr.community.trust.read_requests import CheckRead, ReadAllowed
+from dcnr.community.trust.readers import (
     COMMUNITY_DATA,
     PUBLIC_DATA,
     TRUSTED,
@@ -28,8 +19,17 @@ from dcnr.trust.readers import (
     documents_privacy,
     may_read,
 )
-from dcnr.trust.responses import WrongResponse
-from dcnr.trust.standing import WITHDRAWN_TEXT
+from dcnr.community.trust.responses import WrongResponse
+from dcnr.community.trust.standing import WITHDRAWN_TEXT
+from dcnr.errors import NotFound, Refused, StoreUnavailable
+from dcnr.ids import PeerId, SessionId, Sha256, is_sha256, is_temporary
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.owner import Owner
+from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.people.audiences import Audiences
+from dcnr.orchestrator.releases import StoredReleases
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import weights_key
 
 
 def check_reader(reader: Reader | None, privacy: Privacy, what: str) -> None:

@@ -1,4 +1,4 @@
-"""Answers the requests about what a standby or a replaced store has set aside (:mod:`dcnr.store.standby.set_aside`): applies submissions,
+"""Answers the requests about what a standby or a replaced store has set aside (:mod:`dcnr.runtime.store.standby.set_aside`): applies submissions,
 documents, withdrawals and revocations at once, and keeps the other decisions until a governor accepts or discards them."""
 
 from __future__ import annotations
@@ -9,9 +9,14 @@ from contextlib import suppress
 from functools import partial
 from itertools import groupby
 
+from dcnr.community.membership.identity import peer_of
+from dcnr.community.people import set_aside
+from dcnr.community.people.directory import BEGUN, ERASED
+from dcnr.community.people.log import Entry, checked_id, checked_time
+from dcnr.community.people.set_aside import Offer, SetAside
+from dcnr.community.people.votes import Ballot
 from dcnr.errors import DCNRError, InvalidData, NoCapacity, ProtocolError, Refused, Unavailable, UnknownName
 from dcnr.ids import PeerId
-from dcnr.membership.identity import peer_of
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.operators import Operators, parse_certificate
@@ -21,14 +26,9 @@ from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.requests.clients import Clients
 from dcnr.orchestrator.requests.delivery import parse_entry
 from dcnr.orchestrator.requests.set_aside_descriptions import describe
-from dcnr.people import set_aside
-from dcnr.people.directory import BEGUN, ERASED
-from dcnr.people.log import Entry, checked_id, checked_time
-from dcnr.people.set_aside import Offer, SetAside
-from dcnr.people.votes import Ballot
 from dcnr.protocol import messages as m
-from dcnr.session.release import CopiedCheckpoint, Release
-from dcnr.session.standby import DECISION, DOCUMENT, ERASE, LABEL, REFUSE, RETRACT, SUBMIT
+from dcnr.protocol.session.release import CopiedCheckpoint, Release
+from dcnr.protocol.session.standby import DECISION, DOCUMENT, ERASE, LABEL, REFUSE, RETRACT, SUBMIT
 
 _MALFORMED = (
     InvalidData,

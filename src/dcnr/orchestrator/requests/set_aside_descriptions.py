@@ -1,16 +1,16 @@
-"""Describes the decisions that were set aside (:mod:`dcnr.people.set_aside`) for the governor who accepts them."""
+"""Describes the decisions that were set aside (:mod:`dcnr.community.people.set_aside`) for the governor who accepts them."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from dcnr.membership.identity import is_peer_id
+from dcnr.community.membership.identity import is_peer_id
+from dcnr.community.people.log import Entry
+from dcnr.community.people.submissions import Submissions
+from dcnr.community.trust.operators import read_certificate
 from dcnr.orchestrator.community.admissions import is_invite_id
 from dcnr.orchestrator.community.operators import parse_certificate
-from dcnr.people.log import Entry
-from dcnr.people.submissions import Submissions
-from dcnr.session.release import Release
-from dcnr.trust.operators import read_certificate
+from dcnr.protocol.session.release import Release
 
 _ID_CHARACTERS = 12
 _NUMBER_DIGITS = 20

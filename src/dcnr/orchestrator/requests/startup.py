@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dcnr.machine import Request
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Request
 
 _NEVER_HELD = m.Register, m.Join, m.GetStatus, m.ListNodes, m.ReportDomain
 """Requests that do not depend on the startup reads. PNodes must get in meanwhile, because they report a takeover."""

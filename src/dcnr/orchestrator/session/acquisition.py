@@ -10,7 +10,7 @@ from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.reports import Reports
 from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.session.takeover import Adoption, HostProgress, untouched
-from dcnr.session.log import CORRECTING, PLACING, RESUMING, Kind
+from dcnr.protocol.session.log import CORRECTING, PLACING, RESUMING, Kind
 
 
 async def acquire(session: Session, placing: Placing, failures: Failures, reports: Reports) -> None:

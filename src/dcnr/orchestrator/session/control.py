@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+from dcnr.community.trust.standing import WITHDRAWN_TEXT
 from dcnr.errors import Refused
 from dcnr.orchestrator.phase import ENDED, ONGOING, Phase
 from dcnr.orchestrator.session.corrections import replay_verdicts
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.session import Session
-from dcnr.session import events
-from dcnr.session.log import Extension, Kind
-from dcnr.trust.standing import WITHDRAWN_TEXT
+from dcnr.protocol.session import events
+from dcnr.protocol.session.log import Extension, Kind
 
 
 class Control:

@@ -13,10 +13,10 @@ from dcnr.orchestrator.session.reports import Reports
 from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.orchestrator.steps.step import StepMachine
-from dcnr.session import events
-from dcnr.session.audit_facts import AuditFacts, LoggedVerdict, without
-from dcnr.session.log import RESUMING
-from dcnr.session.record import Record
+from dcnr.protocol.session import events
+from dcnr.protocol.session.audit_facts import AuditFacts, LoggedVerdict, without
+from dcnr.protocol.session.log import RESUMING
+from dcnr.protocol.session.record import Record
 
 
 def _rollback_steps(session: Session, step: int) -> list[int]:

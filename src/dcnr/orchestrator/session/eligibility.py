@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from dcnr.config import WINDOWS_FACT
-from dcnr.membership.roster import Node
+from dcnr.base.limits import WINDOWS_FACT
+from dcnr.community.membership.roster import Node
 from dcnr.model.compatibility import announced
+from dcnr.model.recipe.recipe import PORTABLE, RELEASES, missing_features, remedy_for
 from dcnr.orchestrator.placement.problem import own_optimizers
 from dcnr.orchestrator.session.views import SessionView
-from dcnr.protocol.registration import NO_TORCH, Capabilities
-from dcnr.session.light_pnodes import lacks_torch
-from dcnr.session.release import release_in
-from dcnr.training.recipe import PORTABLE, RELEASES, missing_features, remedy_for
+from dcnr.protocol.messages.registration import NO_TORCH, Capabilities
+from dcnr.protocol.session.light_pnodes import lacks_torch
+from dcnr.protocol.session.release import release_in
 
 EXCLUDED = "its results for this session were wrong, or it has held up steps"
 """The reason that a volunteer reads when a session has excluded the PNode."""

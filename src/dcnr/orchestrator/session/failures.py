@@ -6,7 +6,6 @@ the session continues without it if others have room. It also excludes a PNode t
 
 from __future__ import annotations
 
-from dcnr.flow import Flow
 from dcnr.ids import PeerId, VNodeId
 from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.orchestrator.placement.planner import plan
@@ -14,8 +13,9 @@ from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
-from dcnr.session import events
-from dcnr.session.log import Kind
+from dcnr.protocol.machine.flow import Flow
+from dcnr.protocol.session import events
+from dcnr.protocol.session.log import Kind
 
 
 class Failures:

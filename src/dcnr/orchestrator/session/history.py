@@ -7,14 +7,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.batches import Batches
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.evaluation_schedule import EvaluationSchedule, results_in
 from dcnr.orchestrator.steps.targets import UNCOUNTED, load_targets
-from dcnr.session import events
-from dcnr.session.log import log_key
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session import events
+from dcnr.protocol.session.log import log_key
 
 
 class History:

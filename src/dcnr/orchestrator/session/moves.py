@@ -12,13 +12,13 @@ from dataclasses import replace
 from typing import Protocol
 
 from dcnr.ids import PeerId
-from dcnr.machine import Instant
 from dcnr.orchestrator.audit.pipeline.audits import Audits
 from dcnr.orchestrator.placement.planner import plan
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.strategy import Strategy
 from dcnr.orchestrator.session.views import TrainingView
+from dcnr.protocol.machine import Instant
 
 
 class MovableSession(TrainingView, Protocol):

@@ -7,9 +7,8 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Any
 
+from dcnr.community.membership.roster import Node
 from dcnr.ids import Instance, LogIndex, PeerId, VNodeId
-from dcnr.machine import Instant
-from dcnr.membership.roster import Node
 from dcnr.orchestrator.community.rules import forbidden, trusts
 from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.orchestrator.placement.cost import units_of
@@ -22,8 +21,9 @@ from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.session.waiting import why_it_waits
 from dcnr.orchestrator.session_log import Body
 from dcnr.protocol import messages as m
-from dcnr.session import events
-from dcnr.session.log import Base, Kind, SessionState, Spot, placed
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.session import events
+from dcnr.protocol.session.log import Base, Kind, SessionState, Spot, placed
 
 
 class Placing:

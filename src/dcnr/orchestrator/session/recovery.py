@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dcnr.machine import Instant
 from dcnr.orchestrator.effects import Effects
-from dcnr.session import events
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.session import events
 
 
 class RecoveryTimer:

@@ -6,10 +6,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
-from dcnr.flow import Flows
+from dcnr.community.trust.readers import Privacy
 from dcnr.ids import Epoch, Incarnation, PeerId, SessionId, VNodeId
 from dcnr.model.compatibility import required
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.audit.pipeline.audits import Audits
 from dcnr.orchestrator.community.access import SessionAccess
 from dcnr.orchestrator.effects import Effects
@@ -29,11 +30,10 @@ from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
-from dcnr.session import events
-from dcnr.session.log import Base, Kind, SessionState, extended
-from dcnr.session.record import Record
-from dcnr.training.recipe import Recipe
-from dcnr.trust.readers import Privacy
+from dcnr.protocol.machine.flow import Flows
+from dcnr.protocol.session import events
+from dcnr.protocol.session.log import Base, Kind, SessionState, extended
+from dcnr.protocol.session.record import Record
 
 
 class Session(ABC):

@@ -9,8 +9,8 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import ClassVar
 
+from dcnr.community.membership.roster import Node
 from dcnr.ids import PeerId
-from dcnr.membership.roster import Node
 from dcnr.orchestrator.session.takeover import Adoption, HostProgress
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m

@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
-from dcnr.flow import Asked, Flows
 from dcnr.ids import Incarnation, Instance, PeerId
-from dcnr.machine import Instant
 from dcnr.orchestrator.community.access import SessionAccess
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.machine.flow import Asked, Flows
 
 
 @dataclass(slots=True, kw_only=True)

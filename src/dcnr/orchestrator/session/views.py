@@ -6,6 +6,7 @@ from typing import Protocol
 
 from dcnr.ids import Incarnation, PeerId, SessionId
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.community.access import SessionAccess
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.batches import Batches
@@ -13,9 +14,8 @@ from dcnr.orchestrator.steps.checkpoints import Checkpoints
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.step import StepMachine
-from dcnr.session.log import SessionState
-from dcnr.session.record import Record
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.log import SessionState
+from dcnr.protocol.session.record import Record
 
 
 class SessionView(Protocol):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
+from dcnr.base.name_lists import fewer
+from dcnr.community.trust.expiry import NO_TRUSTED_PNODE
+from dcnr.community.trust.ledger import Ledger, moment
 from dcnr.ids import PeerId, SessionId
-from dcnr.name_lists import fewer
 from dcnr.orchestrator.community.rules import lacks_trusted
 from dcnr.orchestrator.effects import Effects
-from dcnr.trust.expiry import NO_TRUSTED_PNODE
-from dcnr.trust.ledger import Ledger, moment
 
 
 def why_it_waits(

@@ -10,8 +10,8 @@ import json
 import math
 from contextlib import suppress
 
-from dcnr.machine import Effect, Instant, Persist
 from dcnr.model.graph import json_bytes
+from dcnr.protocol.machine import Effect, Instant, Persist
 
 AGE = "copy-age.json"
 """File in a standby's home with the age of its copy."""

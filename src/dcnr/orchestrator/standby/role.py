@@ -6,25 +6,25 @@ import math
 from collections.abc import Callable
 from dataclasses import replace
 
+from dcnr.base.json_documents import field_values
+from dcnr.community.membership.community import Community
+from dcnr.community.membership.roster import Node
+from dcnr.community.trust.read_requests import CheckRead
 from dcnr.errors import Unavailable, UnknownName, Unreachable
 from dcnr.ids import PeerId, SessionId, Sha256
-from dcnr.json_documents import field_values
-from dcnr.machine import Event
-from dcnr.membership.community import Community
-from dcnr.membership.roster import Node
 from dcnr.model.graph import canonical_json, json_bytes
+from dcnr.orchestrator.audit.responses.findings import Finding
 from dcnr.orchestrator.community.charter_log import CharterLog, MirroredCharters
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.findings import Finding
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.people.queued_submissions import QueuedSubmissions
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.role import DefaultAnswer, Parts
 from dcnr.orchestrator.standby.copy_age import CopyAge
 from dcnr.protocol import messages as m
-from dcnr.session.log import signed_to_json
-from dcnr.session.standby import DISTRUSTED, FINDING, PREFIX, MirrorCompleted, StoreSeen, queue_key
-from dcnr.trust.read_requests import CheckRead
+from dcnr.protocol.machine import Event
+from dcnr.protocol.session.log import signed_to_json
+from dcnr.protocol.session.standby import DISTRUSTED, FINDING, PREFIX, MirrorCompleted, StoreSeen, queue_key
 
 _ALWAYS = m.Register | m.GetStatus | m.ListNodes | m.FollowEvents | m.ListCorrections
 """The requests that a standby answers however old its copy is."""

@@ -11,7 +11,7 @@ from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.targets import Targets, load_lengths
 from dcnr.protocol import messages as m
-from dcnr.session.record import Record
+from dcnr.protocol.session.record import Record
 
 _SIZES_PER_DOUBLING = 8
 """Resolution of microbatch sizes. It is about that of timing, and load balancing is faster with few different sizes."""

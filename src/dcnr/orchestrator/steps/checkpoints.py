@@ -10,15 +10,15 @@ from dataclasses import dataclass, field, replace
 
 from dcnr.errors import Unavailable
 from dcnr.ids import LogIndex, PeerId
-from dcnr.machine import Instant
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.save_interval import SaveInterval
 from dcnr.orchestrator.steps.snapshots import PendingSnapshot, SnapshotOwner, Snapshots
 from dcnr.protocol import messages as m
-from dcnr.session import events
-from dcnr.session.log import Base, Kind
-from dcnr.session.tokens import writing
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.session import events
+from dcnr.protocol.session.log import Base, Kind
+from dcnr.protocol.session.tokens import writing
 
 
 @dataclass(slots=True, kw_only=True)

@@ -8,14 +8,14 @@ from dataclasses import dataclass, field, replace
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import Sha256, VNodeId
-from dcnr.machine import StoreDelete, StoreFailed, StoreList, StoreListed
 from dcnr.model.network import Network
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.protocol import messages as m
-from dcnr.session import events
-from dcnr.session.checkpoint import CheckpointManifest, StoredState
-from dcnr.session.log import Base, Kind, manifest_key, object_key, objects_prefix
-from dcnr.session.record import InitialCheckpoint
+from dcnr.protocol.machine import StoreDelete, StoreFailed, StoreList, StoreListed
+from dcnr.protocol.session import events
+from dcnr.protocol.session.checkpoint import CheckpointManifest, StoredState
+from dcnr.protocol.session.log import Base, Kind, manifest_key, object_key, objects_prefix
+from dcnr.protocol.session.record import InitialCheckpoint
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

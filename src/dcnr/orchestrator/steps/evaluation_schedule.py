@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from dcnr.errors import ProtocolError
-from dcnr.session.events import Evaluated
-from dcnr.session.log import Base, Entry
-from dcnr.training.recipe import Recipe
+from dcnr.model.recipe.recipe import Recipe
+from dcnr.protocol.session.events import Evaluated
+from dcnr.protocol.session.log import Base, Entry
 
 OnEvaluated = Callable[[Evaluated | str], None]
 """Callback for an evaluation's result, or for the reason why there is none."""

@@ -13,7 +13,7 @@ from dcnr.orchestrator.steps.commits import Commits, RestorePoint
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.tickets import tickets
 from dcnr.protocol import messages as m
-from dcnr.session.record import Record
+from dcnr.protocol.session.record import Record
 
 
 class HostedStrategy(Protocol):

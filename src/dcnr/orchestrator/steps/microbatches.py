@@ -9,7 +9,7 @@ from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.batches import Batches
 from dcnr.protocol import messages as m
-from dcnr.session.log import SessionState
+from dcnr.protocol.session.log import SessionState
 
 Key = tuple[int, int]
 """Key of a microbatch: (step, microbatch)."""

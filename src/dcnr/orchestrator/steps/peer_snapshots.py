@@ -12,7 +12,6 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 
 from dcnr.ids import PeerId, Sha256, VNodeId
-from dcnr.machine import Instant
 from dcnr.model.network import Network
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.checkpoints import Checkpoints
@@ -20,10 +19,11 @@ from dcnr.orchestrator.steps.commits import Commits, RestorePoint
 from dcnr.orchestrator.steps.save_interval import SaveInterval
 from dcnr.orchestrator.steps.snapshots import PendingSnapshot, SnapshotOwner, Snapshots
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import StoredState
-from dcnr.session.grants import READ_ONLY, Grant, sender_name
-from dcnr.session.log import PLACING, Base
-from dcnr.session.memory import stored_state_bytes
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.session.checkpoint import StoredState
+from dcnr.protocol.session.grants import READ_ONLY, Grant, sender_name
+from dcnr.protocol.session.log import PLACING, Base
+from dcnr.protocol.session.memory import stored_state_bytes
 
 _STATE_SLACK_BYTES = 1 << 20
 """What the grant for a state allows beyond twice its estimated size: the header of its object, and buffers."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from dcnr.machine import Instant
+from dcnr.protocol.machine import Instant
 
 
 class SaveInterval:

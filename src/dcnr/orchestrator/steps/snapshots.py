@@ -10,16 +10,16 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from dcnr.ids import PeerId, VNodeId
-from dcnr.machine import Instant
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.community.access import SessionAccess
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.evaluation_schedule import EvaluationSchedule
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
-from dcnr.session import events
-from dcnr.session.checkpoint import StoredState
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.session import events
+from dcnr.protocol.session.checkpoint import StoredState
 
 
 class SnapshotOwner(Protocol):

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.network import Network, Segment
+from dcnr.model.recipe.recipe import Recipe, grad_scale, root_mean_square, step_loss
 from dcnr.protocol.messages import Loss, SegmentTime
-from dcnr.training.recipe import Recipe, grad_scale, root_mean_square, step_loss
 
 
 @dataclass(slots=True, kw_only=True)

@@ -11,11 +11,11 @@ from dcnr.errors import InvalidData
 from dcnr.ids import sha256_of
 from dcnr.model.graph import CostSpec
 from dcnr.model.network import Network
+from dcnr.model.recipe.dataset import IGNORED_TARGET, Manifest, Shard, shard_key
 from dcnr.model.types import CATALOGUE
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
-from dcnr.session.record import Record
-from dcnr.training.dataset import IGNORED_TARGET, Manifest, Shard, shard_key
+from dcnr.protocol.session.record import Record
 
 CountKey = tuple[str, int, str]
 """Key of the counts of ignored targets: (column, ``ignore_index``, split)."""

@@ -10,9 +10,9 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import StoredState
-from dcnr.session.log import SessionState
-from dcnr.session.record import Record
+from dcnr.protocol.session.checkpoint import StoredState
+from dcnr.protocol.session.log import SessionState
+from dcnr.protocol.session.record import Record
 
 
 def tickets(

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from dcnr.machine import Send
+from dcnr.community.trust.bounds import Bounds, TensorMeasure
+from dcnr.community.trust.receipts import DirectedEdge
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Send
 from dcnr.protocol.messages import Direction
-from dcnr.trust.bounds import Bounds, TensorMeasure
-from dcnr.trust.receipts import DirectedEdge
 
 KEPT_MOST = 4
 """Number of snapshots for which the anomaly detector saves its bounds. Rollbacks go to the last peer snapshot or two checkpoints."""

@@ -6,12 +6,12 @@ import math
 from collections import deque
 
 from dcnr.ids import Sha256, VNodeId
-from dcnr.machine import Discard, Retain, Send, Settle, StopUpload, TensorRef, Upload
 from dcnr.model.node_type import DTYPE_BYTES
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.tasks import KeptObject
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Discard, Retain, Send, Settle, StopUpload, TensorRef, Upload
 
 
 class EvidenceUploader:

@@ -1,6 +1,6 @@
 """Fault injection for audits: how a PNode of a test network cheats on purpose.
 
-:class:`Misbehaviour` only decides which results are falsified, and how. :mod:`dcnr.workers.misbehaving` applies that to tensors, and
+:class:`Misbehaviour` only decides which results are falsified, and how. :mod:`dcnr.pnode.workers.misbehaving` applies that to tensors, and
 :mod:`dcnr.devtools.sim.misbehaving` to the simulator's hashes.
 """
 

@@ -6,11 +6,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from dcnr.community.trust.receipts import RECEIPT, STORED, DirectedEdge, StepReceipt, StoredStateClaim
 from dcnr.ids import SessionId, Sha256, VNodeId, sha256_of
-from dcnr.machine import Retain, Send, TensorRef
 from dcnr.pnode.hosting.assignment import Assignment, Sign
 from dcnr.protocol import messages as m
-from dcnr.trust.receipts import RECEIPT, STORED, DirectedEdge, StepReceipt, StoredStateClaim
+from dcnr.protocol.machine import Retain, Send, TensorRef
 
 
 @dataclass(slots=True, kw_only=True)

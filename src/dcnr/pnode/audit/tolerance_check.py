@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
+from dcnr.community.trust.receipts import DirectedEdge
 from dcnr.errors import Unavailable
-from dcnr.flow import Asked
 from dcnr.ids import PeerId, SessionId, VNodeId
-from dcnr.machine import FetchRetained, Handle, Release, Retain, TensorRef
 from dcnr.pnode import tasks
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.jobs import CONTROL
 from dcnr.protocol import messages as m
-from dcnr.trust.receipts import DirectedEdge
+from dcnr.protocol.machine import FetchRetained, Handle, Release, Retain, TensorRef
+from dcnr.protocol.machine.flow import Asked
 
 Tensors = tuple[TensorRef, ...]
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from dcnr.ids import Sha256
-from dcnr.machine import Effect, Obtain, StopUpload, TransferEvent, TransferFailed
 from dcnr.model.packed_base import PackedBase
 from dcnr.pnode.jobs import Ids
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Effect, Obtain, StopUpload, TransferEvent, TransferFailed
 
 
 class BaseDownload:

@@ -11,10 +11,8 @@ from dataclasses import dataclass, replace
 from functools import cached_property, lru_cache
 from itertools import islice
 
-from dcnr.config import Limits
-from dcnr.flow import Flows
+from dcnr.base.limits import Limits
 from dcnr.ids import Sha256
-from dcnr.machine import Admit, Effect, Fetch, Fetched, Instant, Send, Settle, TensorRef, TransferEvent, TransferFailed
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.memory import contributor_bytes
@@ -29,8 +27,21 @@ from dcnr.pnode.data_parallel.worker_process import ModelProcess, ModelProcessMa
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.packed_files import PackedFile, packed_base, trained_base
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import (
+    Admit,
+    Effect,
+    Fetch,
+    Fetched,
+    Instant,
+    Send,
+    Settle,
+    TensorRef,
+    TransferEvent,
+    TransferFailed,
+)
+from dcnr.protocol.machine.flow import Flows
 from dcnr.protocol.ranges import microbatches
-from dcnr.session.record import Record
+from dcnr.protocol.session.record import Record
 
 
 @lru_cache(maxsize=1)

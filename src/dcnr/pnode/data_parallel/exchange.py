@@ -1,17 +1,28 @@
-"""This PNode's share of the sharded tree reduction of gradients and of the broadcast of weights (:mod:`dcnr.protocol.shards`)."""
+"""This PNode's share of the sharded tree reduction of gradients and of the broadcast of weights (:mod:`dcnr.protocol.messages.shards`)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 from typing import Protocol
 
-from dcnr.flow import Flows
 from dcnr.ids import SessionId, Sha256
-from dcnr.machine import Admit, Delete, Discard, Effect, Obtain, Send, StopUpload, TransferEvent, TransferFailed, Upload
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.worker_process import ModelProcess
 from dcnr.pnode.jobs import Ids
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import (
+    Admit,
+    Delete,
+    Discard,
+    Effect,
+    Obtain,
+    Send,
+    StopUpload,
+    TransferEvent,
+    TransferFailed,
+    Upload,
+)
+from dcnr.protocol.machine.flow import Flows
 from dcnr.protocol.ranges import microbatches
 
 

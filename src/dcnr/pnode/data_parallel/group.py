@@ -6,15 +6,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from dcnr.machine import Member
+from dcnr.base.sizes import mb
 from dcnr.model.group_partition import Capacity, VNodes, cut
 from dcnr.model.memory import contributor_bytes
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.pnode.data_parallel.tasks import Share
+from dcnr.protocol.machine import Member
 from dcnr.protocol.messages import Capabilities
-from dcnr.session.memory import hosted_bytes
-from dcnr.system.sizes import mb
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.session.memory import hosted_bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,17 +8,17 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from dcnr.flow import Flows
+from dcnr.community.trust.sums import GPU_CLASS, SUM, SumReceipt, signable
 from dcnr.ids import PeerId, Sha256
-from dcnr.machine import Effect, Release, Retain, TensorRef
 from dcnr.model.graph import Definition
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.exchange import ShardExchange
 from dcnr.pnode.data_parallel.worker_process import ModelProcess
 from dcnr.pnode.hosting.assignment import Sign
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Effect, Release, Retain, TensorRef
+from dcnr.protocol.machine.flow import Flows
 from dcnr.protocol.ranges import ranges
-from dcnr.trust.sums import GPU_CLASS, SUM, SumReceipt, signable
 
 
 class StepListener(Protocol):

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.base.sizes import mb
 from dcnr.errors import DCNRError
-from dcnr.flow import Flows
 from dcnr.ids import DatasetId, NetworkId, PeerId, SessionId
-from dcnr.machine import Delete, Effect, Instant, Send
 from dcnr.model.memory_budget import Budget, Demand, Priority
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.contributor import ContributorSession
@@ -20,8 +19,9 @@ from dcnr.pnode.jobs import Ids
 from dcnr.pnode.memory import PNodeMemory
 from dcnr.pnode.packed_files import mapping
 from dcnr.protocol import messages as m
-from dcnr.session.shards import exchanged_bytes, trained_values
-from dcnr.system.sizes import mb
+from dcnr.protocol.machine import Delete, Effect, Instant, Send
+from dcnr.protocol.machine.flow import Flows
+from dcnr.protocol.session.shards import exchanged_bytes, trained_values
 
 
 @dataclass(eq=False, repr=False, kw_only=True)

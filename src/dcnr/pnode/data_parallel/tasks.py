@@ -1,6 +1,6 @@
 """Tasks for the worker process of data-parallel training, which computes quantized gradients, reduces them, and may run the optimizer.
 
-:class:`dcnr.runtime.process_worker.ProcessWorker` runs microbatches concurrently and all other tasks in order. Tasks that add to or write
+:class:`dcnr.runtime.driver.process_worker.ProcessWorker` runs microbatches concurrently and all other tasks in order. Tasks that add to or write
 the sum of a finished step have no effect, and do not fail. Objects are files in the home, named by their sha256: states under the session;
 gradient sums, updates and complete weights under :func:`~dcnr.ids.shared`, each as 1 to ``SHARDS_MOST`` shards (*slices*).
 """
@@ -14,7 +14,7 @@ from typing import Any
 
 from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.ids import shared as shared
-from dcnr.machine import TensorRef
+from dcnr.protocol.machine import TensorRef
 
 Microbatches = tuple[int, ...]
 """Indexes of microbatches, ascending."""

@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 
 from dcnr.errors import Refused
 from dcnr.ids import PeerId, Sha256, VNodeId
-from dcnr.machine import Admit, Delete, Handle, Kept, Obtain
 from dcnr.model.memory import contributor_bytes
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.data_parallel import tasks
@@ -22,6 +21,7 @@ from dcnr.pnode.hosting.host import Host
 from dcnr.pnode.hosting.loading import Files, StateLoader
 from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Admit, Delete, Handle, Kept, Obtain
 from dcnr.protocol.ranges import microbatches
 
 

@@ -10,13 +10,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Protocol
 
-from dcnr.flow import Asked
 from dcnr.ids import SessionId
-from dcnr.machine import Compute, Computed, ComputeFailed, Effect, Member, Release
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.group import GroupPartition, MachineGroup
 from dcnr.pnode.jobs import Ids
+from dcnr.protocol.machine import Compute, Computed, ComputeFailed, Effect, Member, Release
+from dcnr.protocol.machine.flow import Asked
 
 WORKER, PORTABLE_WORKER, INT8_WORKER = 1, 2, 3
 """Indexes, in ``Compute`` effects, of the workers for the PNode's ``contributing_class`` and ``portable_class``, and for an int8 base. One runs at a time."""

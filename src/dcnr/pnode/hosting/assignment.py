@@ -7,17 +7,17 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from dcnr.config import Limits
-from dcnr.flow import Asked, Flows
+from dcnr.base.limits import Limits
 from dcnr.ids import AUDIT, Incarnation, PeerId, SessionId, Sha256, VNodeId
-from dcnr.machine import Effect, Handle, TensorRef
 from dcnr.model.network import Network
+from dcnr.model.recipe.recipe import Recipe
+from dcnr.model.recipe.rows import RowOrder
 from dcnr.pnode import tasks
 from dcnr.pnode.hosting.reports import ReportSender
 from dcnr.pnode.jobs import HostedState, Ids, Job
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import Recipe
-from dcnr.training.rows import RowOrder
+from dcnr.protocol.machine import Effect, Handle, TensorRef
+from dcnr.protocol.machine.flow import Asked, Flows
 
 Sign = Callable[[str, bytes], m.Signed]
 """Function that signs (purpose, statement) with this PNode's key."""

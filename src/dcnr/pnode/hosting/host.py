@@ -8,7 +8,6 @@ from __future__ import annotations
 from typing import Any
 
 from dcnr.ids import PeerId
-from dcnr.machine import Downloaded, Handle, Kept, Release, Send, TransferEvent, TransferFailed, Uploaded
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.hosting.loading import StateLoader
@@ -17,8 +16,9 @@ from dcnr.pnode.packed_files import packed_base
 from dcnr.pnode.pipeline.inputs import InputFetcher
 from dcnr.pnode.pipeline.outbox import Outbox
 from dcnr.protocol import messages as m
-from dcnr.session.memory import evaluation_bytes, hosted_bytes, stored_state_bytes
-from dcnr.session.shards import exchanged_bytes, trained_values
+from dcnr.protocol.machine import Downloaded, Handle, Kept, Release, Send, TransferEvent, TransferFailed, Uploaded
+from dcnr.protocol.session.memory import evaluation_bytes, hosted_bytes, stored_state_bytes
+from dcnr.protocol.session.shards import exchanged_bytes, trained_values
 
 _STATE_COPIES = 4
 """Most copies of a VNode's state in the home: a checkpoint, a peer snapshot, and the successor of each."""

@@ -8,7 +8,6 @@ from dataclasses import replace
 from functools import cached_property
 
 from dcnr.ids import VNodeId
-from dcnr.machine import Download, Handle, Kept, ObjectTransfer, Obtain, Release
 from dcnr.model.int8_blocks import has_large_adapter
 from dcnr.model.packed_base import PackedBase
 from dcnr.pnode import tasks
@@ -17,6 +16,7 @@ from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.jobs import CONTROL
 from dcnr.pnode.packed_files import trained_base
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Download, Handle, Kept, ObjectTransfer, Obtain, Release
 
 Files = tuple[tuple[VNodeId, str], ...]
 _ADAPTER_STATES_MOST = 8

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Protocol
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.ids import Instance, PeerId, SessionId
-from dcnr.machine import Effect, Send
 from dcnr.model.network import Network, Segment
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.protocol import messages as m
-from dcnr.training.recipe import Recipe
+from dcnr.protocol.machine import Effect, Send
 
 _BATCHED = (m.Loss, m.Done, m.StepSummaries, m.Updated)
 """The report types that a ``ReportBatch`` can contain."""

@@ -6,14 +6,14 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
 from math import inf
 
-from dcnr.flow import Asked
 from dcnr.ids import Sha256, VNodeId
-from dcnr.machine import Discard, Keep, Send, StopUpload, Upload
 from dcnr.pnode import tasks
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.jobs import CONTROL
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Discard, Keep, Send, StopUpload, Upload
+from dcnr.protocol.machine.flow import Asked
 
 
 @dataclass(slots=True, kw_only=True)

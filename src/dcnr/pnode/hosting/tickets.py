@@ -6,16 +6,16 @@ from collections.abc import Callable, Collection, Hashable
 from dataclasses import replace
 from functools import partial
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.base.sizes import mb
 from dcnr.errors import DCNRError, ProtocolError, Refused
-from dcnr.flow import Asked, Flows
 from dcnr.ids import Epoch, Incarnation, Instance, NetworkId, PeerId, SessionId, is_sha256
-from dcnr.machine import Admit, Discard, Effect, Emit, Instant, Send, Settle
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.memory_budget import Budget, Demand, Priority
 from dcnr.model.network import Network
+from dcnr.model.recipe.columns import Pairs
 from dcnr.model.rewrite import for_serving
 from dcnr.pnode.authority import Authority
 from dcnr.pnode.compute_queue import ComputeQueue
@@ -34,14 +34,14 @@ from dcnr.pnode.memory import PNodeMemory
 from dcnr.pnode.packed_files import PackedFile, mapping
 from dcnr.pnode.pipeline.host import PipelineHost
 from dcnr.protocol import messages as m
-from dcnr.protocol.auditing import PREEMPTED
-from dcnr.protocol.registration import NO_TORCH
-from dcnr.session.light_pnodes import lacks_torch
-from dcnr.session.log import Entry, Kind
-from dcnr.session.record import Record
-from dcnr.session.release import release_in
-from dcnr.system.sizes import mb
-from dcnr.training.columns import Pairs
+from dcnr.protocol.machine import Admit, Discard, Effect, Emit, Instant, Send, Settle
+from dcnr.protocol.machine.flow import Asked, Flows
+from dcnr.protocol.messages.auditing import PREEMPTED
+from dcnr.protocol.messages.registration import NO_TORCH
+from dcnr.protocol.session.light_pnodes import lacks_torch
+from dcnr.protocol.session.log import Entry, Kind
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import release_in
 
 
 class Hosts(dict[SessionId, Host]):

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.base.sizes import mb
 from dcnr.ids import PeerId
-from dcnr.machine import Effect, GpuGrant, GrantGpu, Instant
 from dcnr.model.memory_budget import memory_option
 from dcnr.pnode.inference.local_replica import LocalReplica, Reservation
 from dcnr.pnode.memory import PNodeMemory
 from dcnr.protocol import messages as m
-from dcnr.system.sizes import mb
+from dcnr.protocol.machine import Effect, GpuGrant, GrantGpu, Instant
 
 _NOT_PERMITTED = "the charter demands validated responses, or no orchestrator is new enough to allow it"
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from dcnr.ids import PeerId
-from dcnr.machine import GpuGrant, Instant, Permit, Served
 from dcnr.model.inference_memory import InferenceMemory
 from dcnr.model.memory_budget import NO_CACHES, Caches
 from dcnr.model.packed_base import PackedBase
 from dcnr.pnode.packed_files import PackedFile
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import GpuGrant, Instant, Permit, Served
 
 
 @dataclass(slots=True, kw_only=True, eq=False)

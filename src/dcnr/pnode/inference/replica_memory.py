@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Mapping
 from dataclasses import replace
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
 from dcnr.ids import PeerId, VNodeId
-from dcnr.machine import Effect, Instant, ResizeCaches
 from dcnr.model.audit_memory import Blocks, auditor_memory
 from dcnr.model.gpu_memory import gpu_memory
 from dcnr.model.inference_memory import max_context
@@ -21,6 +20,7 @@ from dcnr.pnode.inference.local_replica import LocalReplica, Reservation
 from dcnr.pnode.links import LinkManager
 from dcnr.pnode.packed_files import PackedFile, mapping
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Effect, Instant, ResizeCaches
 
 _AUDITOR_CACHE_SCALE = 1 / 2
 """Beyond its minimum, an auditor takes half of what a replica would."""

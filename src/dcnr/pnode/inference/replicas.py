@@ -6,10 +6,10 @@ import math
 from collections.abc import Callable, Hashable
 from dataclasses import replace
 
-from dcnr.config import Limits
+from dcnr.base.limits import Limits
+from dcnr.base.sizes import mb
 from dcnr.errors import DCNRError
 from dcnr.ids import PeerId, SessionId
-from dcnr.machine import FETCHED, CachesResized, Effect, Emit, Instant, Permit, Serve, Served, StopServing
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.kv_cache_support import why_no_kv_cache
@@ -27,7 +27,7 @@ from dcnr.pnode.inference.replica_memory import ReplicaMemory
 from dcnr.pnode.links import LinkManager
 from dcnr.pnode.weight_cache import Need, Use
 from dcnr.protocol import messages as m
-from dcnr.system.sizes import mb
+from dcnr.protocol.machine import FETCHED, CachesResized, Effect, Emit, Instant, Permit, Serve, Served, StopServing
 
 _NOT_NEEDED = "no orchestrator needs it any more"
 _NOT_SHRUNK = "its responses have kept memory that other work needs"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from dcnr.community.trust.receipts import directed_edges
 from dcnr.ids import PeerId, VNodeId
-from dcnr.machine import Handle, Settle
 from dcnr.pnode.audit.anomalies import AnomalyDetector
 from dcnr.pnode.audit.evidence import EvidenceUploader
 from dcnr.pnode.audit.tolerance_check import TensorComparer
@@ -16,7 +16,7 @@ from dcnr.pnode.pipeline.inputs import InputFetcher
 from dcnr.pnode.pipeline.optimizer_step import OptimizerStep
 from dcnr.pnode.pipeline.stage import StageScheduler
 from dcnr.protocol import messages as m
-from dcnr.trust.receipts import directed_edges
+from dcnr.protocol.machine import Handle, Settle
 
 
 class PipelineHost(Host):

@@ -6,11 +6,11 @@ import math
 from collections.abc import Callable
 
 from dcnr.ids import VNodeId
-from dcnr.machine import Fetch, FetchRetained, Send, TensorRef
 from dcnr.model.node_type import DTYPE_BYTES
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.pipeline.stage import StageScheduler
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Fetch, FetchRetained, Send, TensorRef
 from dcnr.protocol.messages import Direction
 
 

@@ -9,9 +9,9 @@ from collections import Counter
 from dataclasses import dataclass
 
 from dcnr.ids import Incarnation, PeerId
-from dcnr.machine import Handle, Instant, Release, Send, TensorRef
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Handle, Instant, Release, Send, TensorRef
 from dcnr.protocol.messages import Direction, FrameStatus
 
 FrameKey = tuple[int, Direction, int, int]

@@ -9,7 +9,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from dcnr.ids import PeerId
-from dcnr.machine import Handle, Release, TensorRef
 from dcnr.model.network import Segment
 from dcnr.pnode import tasks
 from dcnr.pnode.audit.anomalies import AnomalyDetector
@@ -22,6 +21,7 @@ from dcnr.pnode.jobs import BACKWARD, FORWARD
 from dcnr.pnode.pipeline.optimizer_step import OptimizerStep
 from dcnr.pnode.pipeline.outbox import FrameKey, Outbox
 from dcnr.protocol import messages as m
+from dcnr.protocol.machine import Handle, Release, TensorRef
 from dcnr.protocol.messages import Direction, FrameStatus
 
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from dcnr.community.trust.draws import Draw
+from dcnr.community.trust.receipts import DirectedEdge, StepReceipt
+from dcnr.community.trust.verdict import AuditorOutcome
 from dcnr.ids import Instance, PeerId, Sha256
-from dcnr.machine import Instant
 from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
-from dcnr.session.log import SessionState
-from dcnr.trust.draws import Draw
-from dcnr.trust.receipts import DirectedEdge, StepReceipt
-from dcnr.trust.verdict import AuditorOutcome
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.session.log import SessionState
 
 WINDOW_MOST = 2
 """Number of open microbatches at an auditor: one is computed while the tensors of the next one are read."""
@@ -118,4 +118,4 @@ class Audit:
     across: Mapping[DirectedEdge, TensorReceiver] | None = None
     """For an audit by another numeric class, because none of the host's is available: who received each tensor that the host sent."""
     obstacle: str = ""
-    """Why the audit has no result (:data:`dcnr.trust.verdict.OBSTACLES`); '' = it has one, or the session has ended."""
+    """Why the audit has no result (:data:`dcnr.community.trust.verdict.OBSTACLES`); '' = it has one, or the session has ended."""

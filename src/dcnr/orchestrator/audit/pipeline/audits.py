@@ -6,6 +6,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
+from dcnr.community.trust.draws import Draw
+from dcnr.community.trust.intervals import IntervalReceipts, contradictions, first_difference
+from dcnr.community.trust.ledger import SettledWork
+from dcnr.community.trust.receipts import StepReceipt, directed_edges
+from dcnr.community.trust.verdict import FAILED, PASSED, UNAUDITED, WITHHELD, is_not_shown, is_withheld, last_receipts
 from dcnr.errors import ProtocolError
 from dcnr.ids import Instance, PeerId, VNodeId
 from dcnr.orchestrator.audit.context import AuditContext
@@ -22,12 +27,7 @@ from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.community.rules import may_audit
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
-from dcnr.session.audit_facts import ENDLESS, within
-from dcnr.trust.draws import Draw
-from dcnr.trust.intervals import IntervalReceipts, contradictions, first_difference
-from dcnr.trust.ledger import SettledWork
-from dcnr.trust.receipts import StepReceipt, directed_edges
-from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, WITHHELD, is_not_shown, is_withheld, last_receipts
+from dcnr.protocol.session.audit_facts import ENDLESS, within
 
 
 class Audits:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from dcnr.community.trust.intervals import contradictions, first_difference
+from dcnr.community.trust.receipts import StepReceipt, directed_edges
+from dcnr.community.trust.verdict import FAILED, WITHHELD, AuditorOutcome, last_receipts
 from dcnr.errors import ProtocolError
-from dcnr.flow import Asked
 from dcnr.ids import PeerId
-from dcnr.machine import Instant
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.findings import AuditFindings
 from dcnr.orchestrator.audit.pipeline.audit import Interval
@@ -15,9 +16,8 @@ from dcnr.orchestrator.audit.pipeline.intervals import Intervals
 from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
 from dcnr.orchestrator.audit.wrong_result import WrongResult
-from dcnr.trust.intervals import contradictions, first_difference
-from dcnr.trust.receipts import StepReceipt, directed_edges
-from dcnr.trust.verdict import FAILED, WITHHELD, AuditorOutcome, last_receipts
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.machine.flow import Asked
 
 RETURNS = PeerId("")
 """Result of :meth:`Disagreements.decide` that means: the session rolls back to before the step, or has ended."""

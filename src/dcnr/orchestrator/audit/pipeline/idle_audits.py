@@ -9,15 +9,15 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
+from dcnr.community.trust.intervals import first_difference
+from dcnr.community.trust.verdict import AuditorOutcome
 from dcnr.ids import PeerId
-from dcnr.machine import Instant
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import Audit
 from dcnr.orchestrator.audit.pipeline.intervals import Intervals
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
-from dcnr.protocol.auditing import PREEMPTED
-from dcnr.trust.intervals import first_difference
-from dcnr.trust.verdict import AuditorOutcome
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.messages.auditing import PREEMPTED
 
 
 class IdleAudits:

@@ -6,19 +6,19 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
+from dcnr.community.trust.intervals import IntervalReceipts
+from dcnr.community.trust.receipts import StepReceipt, directed_edges
+from dcnr.community.trust.verdict import BEHIND, TRAFFIC
 from dcnr.errors import ProtocolError
 from dcnr.ids import Instance, PeerId, Sha256, VNodeId
-from dcnr.machine import Instant
 from dcnr.model.memory import edge_bytes
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval
 from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
-from dcnr.session.log import Spot
-from dcnr.trust.intervals import IntervalReceipts
-from dcnr.trust.receipts import StepReceipt, directed_edges
-from dcnr.trust.verdict import BEHIND, TRAFFIC
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.session.log import Spot
 
 WAITING_MOST = 2
 """Number of intervals (step ranges) that may wait for their audits. If auditors cannot keep up, the last one grows, up to what hosts can

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from math import inf, isfinite
 
+from dcnr.community.trust.receipts import StepReceipt, directed_edges
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.network import Segment
+from dcnr.model.recipe.recipe import step_loss
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import Interval
-from dcnr.training.recipe import step_loss
-from dcnr.trust.receipts import StepReceipt, directed_edges
 
 
 class ReceiptChecks:
@@ -23,7 +23,7 @@ class ReceiptChecks:
         self._closed: dict[int, tuple[float, Mapping[VNodeId, float]]] = {}
         """Clipping factor and squared gradient norms of each step that this owner has clipped, to compare receipts with."""
         self._losses: dict[int, Mapping[VNodeId, tuple[str, ...]]] = {}
-        """Reported losses of the steps finished under this owner, by step and cost, as in :class:`~dcnr.trust.receipts.StepReceipt`."""
+        """Reported losses of the steps finished under this owner, by step and cost, as in :class:`~dcnr.community.trust.receipts.StepReceipt`."""
 
     def closed(self, step: int, scale: float, norms: Mapping[VNodeId, float]) -> None:
         """Records a step's clipping factor and the gradient norms from which it follows. Receipts must contain both."""

@@ -10,16 +10,16 @@ from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import replace
 
+from dcnr.community.membership.identity import is_signed, may_have
+from dcnr.community.trust.receipts import RECEIPT, StepReceipt
+from dcnr.community.trust.verdict import AuditorOutcome
 from dcnr.errors import ProtocolError
 from dcnr.ids import AUDIT, Epoch, Instance, PeerId, SessionId, Sha256
-from dcnr.membership.identity import is_signed, may_have
 from dcnr.orchestrator.audit.patience import with_pauses
 from dcnr.orchestrator.audit.pipeline.audit import Audit, audit_window
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
-from dcnr.trust.receipts import RECEIPT, StepReceipt
-from dcnr.trust.verdict import AuditorOutcome
 
 
 class Recomputation:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from dcnr.ids import Instance
 from dcnr.orchestrator.audit.pipeline.audit import Interval
 from dcnr.orchestrator.session_log import SessionLog
-from dcnr.session.audit_facts import AuditFacts, within
+from dcnr.protocol.session.audit_facts import AuditFacts, within
 
 
 @dataclass(slots=True, kw_only=True)

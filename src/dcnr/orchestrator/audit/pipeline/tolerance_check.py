@@ -9,12 +9,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from dcnr.community.trust.receipts import DirectedEdge
+from dcnr.community.trust.tolerance import SKETCH
 from dcnr.ids import Epoch, PeerId, VNodeId
 from dcnr.orchestrator.audit.pipeline.audit import Audit
 from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
 from dcnr.protocol import messages as m
-from dcnr.trust.receipts import DirectedEdge
-from dcnr.trust.tolerance import SKETCH
 
 
 class ToleranceCheck(Recomputation):

@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from dcnr.base.name_lists import fewer
+from dcnr.base.sizes import mb
+from dcnr.community.trust.expiry import NO_TRUSTED_PNODE
 from dcnr.ids import PeerId
-from dcnr.name_lists import fewer
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import WINDOW_MOST
 from dcnr.orchestrator.audit.pipeline.intervals import KEPT_INTERVALS, received_bytes
 from dcnr.orchestrator.community.rules import may_audit
 from dcnr.orchestrator.placement.planner import plan
 from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed, offer_for
-from dcnr.session.light_pnodes import lacks_torch
-from dcnr.session.log import SessionState
-from dcnr.session.memory import hosted_bytes
-from dcnr.system.sizes import mb
-from dcnr.trust.expiry import NO_TRUSTED_PNODE
+from dcnr.protocol.session.light_pnodes import lacks_torch
+from dcnr.protocol.session.log import SessionState
+from dcnr.protocol.session.memory import hosted_bytes
 
 _TRAFFIC = "a PNode would receive more in a step than it can keep for auditors: train with a smaller --batch-size"
 

@@ -9,17 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from dcnr.flow import Flows
+from dcnr.community.trust.receipts import StepReceipt
 from dcnr.ids import PeerId
-from dcnr.machine import Instant
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.patience import with_pauses
 from dcnr.orchestrator.audit.pipeline.audits import Audits
 from dcnr.orchestrator.audit.pipeline.disagreements import RETURNS
 from dcnr.orchestrator.steps.hosting import Hosting
 from dcnr.protocol import messages as m
-from dcnr.session.log import Kind, Spot
-from dcnr.trust.receipts import StepReceipt
+from dcnr.protocol.machine import Instant
+from dcnr.protocol.machine.flow import Flows
+from dcnr.protocol.session.log import Kind, Spot
 
 
 class Twins:

@@ -7,19 +7,11 @@ from dataclasses import replace
 from functools import partial
 from math import isfinite
 
-from dcnr.ids import PeerId
-from dcnr.orchestrator.audit.auditors import LATE_MOST, AuditorQuery
-from dcnr.orchestrator.audit.context import AuditContext
-from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, TensorReceiver
-from dcnr.orchestrator.steps.tickets import tickets
-from dcnr.protocol import messages as m
-from dcnr.protocol.messages import Direction
-from dcnr.session.log import Base
-from dcnr.trust.draws import Draw
-from dcnr.trust.intervals import first_difference
-from dcnr.trust.receipts import DirectedEdge, StepReceipt
-from dcnr.trust.tolerance import tolerance
-from dcnr.trust.verdict import (
+from dcnr.community.trust.draws import Draw
+from dcnr.community.trust.intervals import first_difference
+from dcnr.community.trust.receipts import DirectedEdge, StepReceipt
+from dcnr.community.trust.tolerance import tolerance
+from dcnr.community.trust.verdict import (
     BUSY,
     GONE,
     OBSTACLES,
@@ -30,6 +22,14 @@ from dcnr.trust.verdict import (
     AuditorOutcome,
     verdict,
 )
+from dcnr.ids import PeerId
+from dcnr.orchestrator.audit.auditors import LATE_MOST, AuditorQuery
+from dcnr.orchestrator.audit.context import AuditContext
+from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, TensorReceiver
+from dcnr.orchestrator.steps.tickets import tickets
+from dcnr.protocol import messages as m
+from dcnr.protocol.messages import Direction
+from dcnr.protocol.session.log import Base
 
 AUDITORS_MOST = 4
 """Maximum number of auditors per audit. If they all disagree, it ends without a result."""
@@ -77,7 +77,7 @@ class Verdicts:
         )
 
     async def of_host(self, audit: Audit) -> str:
-        """The result of the audit of a host (:func:`dcnr.trust.verdict.verdict`)."""
+        """The result of the audit of a host (:func:`dcnr.community.trust.verdict.verdict`)."""
         auditors, outcomes, peer = self._auditors, audit.outcomes, audit.host.peer
         while not (result := verdict(audit.claims, outcomes, auditors.is_trusted)):
             disagree = any(outcome.claims for outcome in outcomes)

@@ -6,8 +6,9 @@ import math
 from collections.abc import Mapping
 from typing import Protocol
 
+from dcnr.community.trust.standing import WITHDRAWN_TEXT
+from dcnr.community.trust.weights import recorded_privacy
 from dcnr.errors import Refused, Unavailable, UsageError
-from dcnr.flow import Asked
 from dcnr.ids import VNodeId
 from dcnr.model.graph import json_bytes
 from dcnr.model.rewrite import of_weights
@@ -20,17 +21,16 @@ from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.releases.creation import ReleaseCreation
 from dcnr.orchestrator.steps.evaluation_schedule import OnEvaluated
 from dcnr.orchestrator.unchecked_weights import copy_of
-from dcnr.session.events import Evaluated
-from dcnr.session.log import Base, object_key
-from dcnr.session.release import (
+from dcnr.protocol.machine.flow import Asked
+from dcnr.protocol.session.events import Evaluated
+from dcnr.protocol.session.log import Base, object_key
+from dcnr.protocol.session.release import (
     VALIDATION,
     Release,
     WeightsObject,
     trained_origin,
     training_key,
 )
-from dcnr.trust.standing import WITHDRAWN_TEXT
-from dcnr.trust.weights import recorded_privacy
 
 LOSS_UNIT = 0.001
 """Unit of the charter's limit on the validation loss. PNodes of different numeric classes differ by less."""

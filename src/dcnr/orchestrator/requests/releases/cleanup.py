@@ -8,11 +8,11 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+from dcnr.community.people.actions import Overtaken, outcome_of
+from dcnr.community.people.votes import Votes
 from dcnr.documents.encoder_pieces import DELETED_ENCODERS, ENCODERS, hashes_in, piece_key
 from dcnr.errors import DCNRError, ProtocolError, StoreUnavailable
-from dcnr.flow import Flow
 from dcnr.ids import SessionId, sha256_of
-from dcnr.machine import StoreCreate, StoreDelete, StoreFailed, StoreMeasure
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
@@ -34,11 +34,11 @@ from dcnr.orchestrator.requests.releases.unneeded import (
     Item,
     Unneeded,
 )
-from dcnr.people.actions import Overtaken, outcome_of
-from dcnr.people.votes import Votes
 from dcnr.protocol import messages as m
-from dcnr.session.log import objects_prefix, record_key
-from dcnr.session.record import Record
+from dcnr.protocol.machine import StoreCreate, StoreDelete, StoreFailed, StoreMeasure
+from dcnr.protocol.machine.flow import Flow
+from dcnr.protocol.session.log import objects_prefix, record_key
+from dcnr.protocol.session.record import Record
 
 _UPLOAD_PAUSE_S = 1.0
 """Time in which a running upload adds an object or ends, so that it is not taken for the interrupted one that was shown."""

@@ -7,6 +7,8 @@ from dataclasses import replace
 from dcnr.errors import CorruptObject, InvalidData, Unavailable, UsageError
 from dcnr.model.int8_base import why_no_int8_base
 from dcnr.model.network import Network
+from dcnr.model.recipe.dataset import tokenizer_key
+from dcnr.model.recipe.release_metadata import ADAPTER, MERGED, TEMPLATE_CHARACTERS, is_unmerged
 from dcnr.model.rewrite import of_weights, rewritten
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
@@ -16,9 +18,7 @@ from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.releases.deletion import ReleaseDeletion
 from dcnr.protocol import messages as m
-from dcnr.session.release import VALIDATION, Release, check_release_name, description_key, weights_key
-from dcnr.training.dataset import tokenizer_key
-from dcnr.training.release_metadata import ADAPTER, MERGED, TEMPLATE_CHARACTERS, is_unmerged
+from dcnr.protocol.session.release import VALIDATION, Release, check_release_name, description_key, weights_key
 
 
 class ReleaseCreation:

@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from dcnr.errors import ProtocolError, Refused
-from dcnr.machine import Instant, StoreDelete
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.protocol import messages as m
-from dcnr.session.release import TRAINING_RECORDS, WEIGHTS, Release, training_key, weights_key
+from dcnr.protocol.machine import Instant, StoreDelete
+from dcnr.protocol.session.release import TRAINING_RECORDS, WEIGHTS, Release, training_key, weights_key
 
 
 class ReleaseDeletion:

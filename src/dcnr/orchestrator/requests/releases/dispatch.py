@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from dcnr.errors import Refused
-from dcnr.flow import Flow
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
@@ -17,7 +16,8 @@ from dcnr.orchestrator.requests.releases.creation import ReleaseCreation
 from dcnr.orchestrator.requests.releases.deletion import ReleaseDeletion
 from dcnr.orchestrator.requests.releases.promotion import Promotion
 from dcnr.protocol import messages as m
-from dcnr.session.release import UPLOAD, Release, weights_key
+from dcnr.protocol.machine.flow import Flow
+from dcnr.protocol.session.release import UPLOAD, Release, weights_key
 
 
 class ReleaseRequests:

@@ -5,19 +5,19 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import Any
 
+from dcnr.community.people.actions import Decision
+from dcnr.community.people.log import Entry
+from dcnr.community.people.switching import SWITCHED, Order, unneeded_rollback
+from dcnr.community.people.votes import Vote, Votes
 from dcnr.errors import Refused, Unavailable
 from dcnr.orchestrator.community.rules import check_limit
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.releases.checkpoints import limits_loss
-from dcnr.people.actions import Decision
-from dcnr.people.log import Entry
-from dcnr.people.switching import SWITCHED, Order, unneeded_rollback
-from dcnr.people.votes import Vote, Votes
 from dcnr.protocol import messages as m
-from dcnr.session.notices import with_model_name
-from dcnr.session.release import (
+from dcnr.protocol.session.notices import with_model_name
+from dcnr.protocol.session.release import (
     VALIDATION,
     Release,
 )

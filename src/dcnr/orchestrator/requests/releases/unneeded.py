@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
+from dcnr.community.people.votes import CLOSED, LOST, Votes
 from dcnr.errors import UnknownName
+from dcnr.model.recipe.dataset import Manifest
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.phase import Phase
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.people.votes import CLOSED, LOST, Votes
-from dcnr.session.record import Record
-from dcnr.session.release import release_in
-from dcnr.training.dataset import Manifest
+from dcnr.protocol.session.record import Record
+from dcnr.protocol.session.release import release_in
 
 SESSION, DATASET, RELEASE, UPLOADS, ENCODER = "session", "dataset", "release", "uploads", "encoder"
 UNRELEASED = "unreleased"

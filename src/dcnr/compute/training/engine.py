@@ -1,0 +1,64 @@
+"""Chooses what computes a model: torch or, for LoRA on an int8 base, the engine of :mod:`dcnr.compute.qlora`, which the caller injects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Protocol
+
+from dcnr.compute.training.program import Program
+from dcnr.compute.training.state import VNodeState
+from dcnr.compute.training.tensors import Tensor
+from dcnr.errors import ComputeError
+from dcnr.ids import VNodeId
+from dcnr.model.network import Network, Segment
+from dcnr.model.recipe.recipe import Recipe
+
+
+class Engine(Protocol):
+    """Computes models with an int8 base. Its programs find the packed weights in the frozen VNodes' states. Raises ``ComputeError``."""
+
+    def program(self, network: Network, segment: Segment) -> Program: ...
+
+    def packed(self, network: Network, vnode: VNodeId, source: bytes | None, seed: int) -> object:
+        """Packs one frozen VNode's state object in memory; ``None`` = its initial values."""
+
+    def held(self, weights: Mapping[str, Tensor]) -> object:
+        """Takes over the weights of an adapter that is only evaluated. Its state holds the result like packed weights."""
+
+    def mapped(self, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> object:
+        """Maps the packed file of the frozen VNodes whose objects are ``files`` in the weight cache. Equal ``files`` share one mapping.
+        A file larger than ``most_bytes`` is not written, and the weights stay in memory."""
+
+
+Engines = Callable[[], Engine]
+"""Function that returns the process's engine, which it creates and tests at the first call. Raises :class:`ComputeError`."""
+
+
+def no_engines() -> Engine:
+    raise ComputeError("this process has no kernels for LoRA on an int8 base")
+
+
+def program_of(network: Network, segment: Segment, engines: Engines) -> Program:
+    if network.int8_base:
+        return engines().program(network, segment)
+    from dcnr.compute.training.segment_program import SegmentProgram
+
+    return SegmentProgram(network, segment)
+
+
+def load_state(
+    network: Network,
+    recipe: Recipe,
+    vnode: VNodeId,
+    source: bytes | None,
+    engines: Engines,
+    *,
+    begin: bool,
+    training: bool = True,
+) -> VNodeState:
+    """Loads a VNode from a state object, or initializes it from the seed. ``begin``: take only the weights, of another session."""
+    if network.int8_base and vnode in network.frozen:
+        return VNodeState(network, recipe, vnode, {}, engines().packed(network, vnode, source, recipe.seed))
+    if source is None:
+        return VNodeState.initial(network, recipe, vnode, training=training)
+    return (VNodeState.begin if begin else VNodeState.load)(network, recipe, vnode, source, training=training)

@@ -1,1 +1,0 @@
-"""The packings of the weight formats (:mod:`dcnr.model.weight_formats`). Each module has a :class:`~dcnr.kernels.matrix.Matrix` as ``MATRIX``."""

@@ -1,0 +1,661 @@
+"""The recipe of a session: all hyperparameters and other choices that can change a bit of a weight."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, field, fields, is_dataclass, replace
+from itertools import pairwise
+from typing import Any
+
+from dcnr.errors import UsageError
+from dcnr.model.lora import FLOAT32, INT8, INT8_BASE, LoRA, Rewrite
+from dcnr.model.recipe.options import EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM, added, option
+from dcnr.model.weight_formats import GGUF_FORMAT, WEIGHT_FORMATS
+
+IMPLEMENTATIONS = ("fused", "foreach", "for-loop")
+CLIP_SCOPES = ("network", "vnode")
+MUON_DTYPES = ("float32", "bfloat16")
+WEIGHT_GRADIENTS = ("step", "microbatch")
+GRADIENT_BITS = (0, 6, 7, 8, 16)
+DELTA_BITS = (0, 4)
+QUANTIZED_MICROBATCHES_MOST = 1 << 16
+"""Maximum microbatches per step with quantized gradients, whose sum has 32 bits, of which each microbatch needs some."""
+COUNT_MOST = 2**53
+"""Largest count, such as a step or a batch size. A float represents all counts up to it exactly."""
+SEED_MOST = 2**63 - 1
+"""Largest seed, of either sign, that random generators accept."""
+SAMPLING_SEEDS = -(2**63), 2**63 - 1
+"""Range of the seed for sampling text: that of a signed 64-bit integer."""
+PORTABLE, MIXED = "portable", "mixed"
+EXACT = ("best", PORTABLE, MIXED)
+MIXED_GRADIENT_BITS = 8
+"""The default ``gradient_bits`` of a mixed session."""
+NOT_REPEATABLE = "--exact mixed admits every CPU type and GPUs, so repeating the run gives other bits"
+"""What the command line, the dashboard and releases say about a mixed session."""
+DELAY_FROM_SCRATCH = "warning: from random weights, a delay as with --links home costs AdamW many more steps for the same loss. Use --optimizer muon"
+SEPARATE_WEIGHT_GRADIENTS = "weight-gradients-step"
+"""Name of the PNode feature of computing weight gradients separately from the backward pass (``weight_gradients="step"``)."""
+INFERENCE = "answers"
+"""Name of the PNode feature of serving inference requests with a whole model, which no recipe needs."""
+SIGNED_TOKENS = "signed-tokens"
+"""The PNode feature of signing tokens as they are streamed, and its work as a pipeline stage of a served model."""
+LORA = "lora"
+"""Name of the PNode feature of training and serving models with LoRA adapters."""
+LORA_INT8 = "lora-int8"
+"""Name of the PNode feature of training LoRA adapters on int8 weights, in the numeric class :data:`dcnr.model.int8_base.INT8_CLASS`."""
+UNMERGED_ADAPTERS = "unmerged-adapters"
+"""The PNode feature of serving and auditing a LoRA adapter beside any base, and not only beside GGUF weights."""
+HOME_LINKS = "home-links"
+"""The PNode feature of the recipes that ``--links home`` makes: weight prediction, fewer than 8 bits, and shards with packed integers."""
+RELEASES = "releases"
+"""Name of the PNode feature of starting from a release's weights, whose dtype may differ. A session's record needs it, not its recipe."""
+_BYTE_BITS = 8
+_COSINE_DEGREE = 24
+"""Degree of the Taylor polynomial of the cosine schedule. It affects bits."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Optimizer:
+    """An optimizer's kind and hyperparameters. ``implementation`` is recorded because fused and foreach kernels differ in bits."""
+
+    kind: str = "adamw"
+    lr: float = 3e-4
+    betas: tuple[float, float] = (0.9, 0.999)
+    eps: float = 1e-8
+    weight_decay: float = 0.01
+    momentum: float = 0.0
+    implementation: str = "fused"
+    sgd_momentum: float = 0.0
+    """Momentum of nodes that choose sgd in a session with another optimizer. Old records without it used ``momentum``."""
+    muon_dtype: str = added("float32", before="bfloat16")
+    """The dtype in which Muon orthogonalizes. A CPU without native bfloat16 takes 25 times as long for it as for float32."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Schedule:
+    """A learning rate schedule: ``warmup`` linear steps up to the peak, then the function ``kind`` of :data:`SCHEDULES`."""
+
+    kind: str = "cosine"
+    warmup: int = 0
+    min_lr: float = 0.0
+    """The learning rate after the last step; unused by ``constant``, which stays at the peak."""
+    decay_share: float = 0.2
+    """Share of all steps, at the end, in which the learning rate of the ``wsd`` schedule decays."""
+
+
+def AdamW(
+    lr: float = 3e-4, betas: tuple[float, float] = (0.9, 0.999), eps: float = 1e-8, weight_decay: float = 0.01
+) -> Optimizer:
+    """The AdamW optimizer, with decoupled weight decay (Loshchilov and Hutter, 2019)."""
+    return Optimizer(kind="adamw", lr=lr, betas=betas, eps=eps, weight_decay=weight_decay)
+
+
+def Adam(
+    lr: float = 3e-4, betas: tuple[float, float] = (0.9, 0.999), eps: float = 1e-8, weight_decay: float = 0.0
+) -> Optimizer:
+    """The Adam optimizer (Kingma and Ba, 2015), with weight decay as an L2 term, as in torch."""
+    return Optimizer(kind="adam", lr=lr, betas=betas, eps=eps, weight_decay=weight_decay)
+
+
+def SGD(lr: float = 3e-4, momentum: float = 0.0, weight_decay: float = 0.0) -> Optimizer:
+    return Optimizer(kind="sgd", lr=lr, momentum=momentum, weight_decay=weight_decay)
+
+
+def Muon(
+    lr: float = 3e-4,
+    momentum: float = 0.95,
+    weight_decay: float = 0.0,
+    betas: tuple[float, float] = (0.9, 0.999),
+    eps: float = 1e-8,
+) -> Optimizer:
+    """The Muon optimizer (Jordan et al., 2024): orthogonalized momentum for linear and attention matrices, AdamW for the rest."""
+    return Optimizer(kind="muon", lr=lr, momentum=momentum, weight_decay=weight_decay, betas=betas, eps=eps)
+
+
+OPTIMIZERS: dict[str, Callable[..., Optimizer]] = {"adamw": AdamW, "adam": Adam, "sgd": SGD, "muon": Muon}
+
+
+def Cosine(warmup: int = 0, min_lr: float = 0.0) -> Schedule:
+    return Schedule(kind="cosine", warmup=warmup, min_lr=min_lr)
+
+
+def Linear(warmup: int = 0, min_lr: float = 0.0) -> Schedule:
+    return Schedule(kind="linear", warmup=warmup, min_lr=min_lr)
+
+
+def WSD(warmup: int = 0, min_lr: float = 0.0, decay_share: float = 0.2) -> Schedule:
+    """Warm-up, stable, decay (Hu et al., 2024): the peak, then a line down to ``min_lr`` in the last ``decay_share``
+    of all steps. With a fifth, Hägele et al. (2024) find it as good as a cosine over the complete run."""
+    return Schedule(kind="wsd", warmup=warmup, min_lr=min_lr, decay_share=decay_share)
+
+
+def Constant(warmup: int = 0) -> Schedule:
+    return Schedule(kind="constant", warmup=warmup)
+
+
+def _cosine(schedule: Schedule, peak: float, done: int, steps: int) -> float:
+    share = (done - schedule.warmup) / max(1, steps - schedule.warmup)
+    return schedule.min_lr + 0.5 * (peak - schedule.min_lr) * (1.0 + math.cos(math.pi * share))
+
+
+def _cosine_by_series(schedule: Schedule, peak: float, done: int, steps: int) -> float:
+    """The cosine schedule with equal bits everywhere: (1 + cos x) / 2 is the square of cos(x / 2), which is summed as a Taylor series."""
+    half = 0.5 * math.pi * (done - schedule.warmup) / max(1, steps - schedule.warmup)
+    cosine = 1.0
+    for power in range(_COSINE_DEGREE, 0, -2):
+        cosine = 1.0 - cosine * half * half / (power * (power - 1))
+    return schedule.min_lr + (peak - schedule.min_lr) * cosine * cosine
+
+
+def _linear(schedule: Schedule, peak: float, done: int, steps: int) -> float:
+    return _line(schedule, peak, done, schedule.warmup, steps)
+
+
+def _wsd(schedule: Schedule, peak: float, done: int, steps: int) -> float:
+    first = max(schedule.warmup, steps - math.ceil(schedule.decay_share * steps))
+    return peak if done < first else _line(schedule, peak, done, first, steps)
+
+
+def _constant(schedule: Schedule, peak: float, done: int, steps: int) -> float:
+    return peak
+
+
+def _line(schedule: Schedule, peak: float, done: int, first: int, steps: int) -> float:
+    """Interpolates the learning rate linearly, from ``peak`` at step ``first`` to ``min_lr`` at step ``steps``."""
+    return peak + (schedule.min_lr - peak) * ((done - first) / max(1, steps - first))
+
+
+SCHEDULES: dict[str, Callable[[Schedule, float, int, int], float]] = {
+    "cosine": _cosine,
+    "linear": _linear,
+    "wsd": _wsd,
+    "constant": _constant,
+}
+"""Functions of (schedule, peak, steps done, total steps) that give the learning rate after the warm-up, by name."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecipeOptions:
+    """The fields of a recipe that users set directly. Each is a flag of ``dcnr train`` and a keyword of ``Client.train``. A new one needs
+    ``before``, as does every new field of the recipe or its parts: see :func:`~dcnr.model.recipe.options.added`."""
+
+    batch_size: int = option(8, LENGTH, "Examples per step.", min=1)
+    microbatches: int = option(4, LENGTH, "Parallel parts of a step; must divide --batch-size.", min=1)
+    context: int = option(
+        0,
+        LENGTH,
+        "Tokens per example of text; longer chat examples are left out. Default: as the model declares.",
+        before=0,
+        unset=True,
+        min=1,
+    )
+    """The length of the model's input rows in this session; 0 = as declared. It has no influence on serving."""
+    clip_norm: float = option(1.0, OPTIMIZER, "Maximum gradient norm; 0 = none.")
+    clip_scope: str = option("network", OPTIMIZER, "Clip the whole gradient (network) or that of each VNode (vnode).")
+    seed: int = option(0, MODEL, "Seed of initial weights, dropout and data order.")
+    checkpoint_every: int = option(
+        20, EVALUATION, "Maximum steps between checkpoints, if the store keeps up; 0 = only the last.", min=0
+    )
+    eval_every: int = option(0, EVALUATION, "Evaluate a checkpoint every N steps; 0 = never.", min=0)
+    eval_batches: int = option(4, EVALUATION, "Batches per evaluation.", min=1)
+    eval_top_k: int = option(
+        0,
+        EVALUATION,
+        "Also report top-K accuracy. Default: 5 for more than 10 classes, not for text.",
+        before=0,
+        unset=True,
+        min=1,
+        metavar="K",
+    )
+    """The k of the top-k accuracy in evaluations; 0 = the default for the model (:mod:`dcnr.model.metrics`)."""
+    gradient_bits: int = option(0, PARALLELISM, "Bits of quantized gradients: 8 or 16, or 0 for a pipeline.", before=0)
+    """Bits per usual value of the quantized gradients of a microbatch and of each weight update, which are integers with a common scale; 0
+    = no quantization. Sums of integers do not depend on their order. 6 and 7 are those of ``links="home"``."""
+    delay: int = option(
+        0,
+        PARALLELISM,
+        "1, with --parallel data: weights lag by one step. Prefer --links home.",
+    )
+    weight_gradients: str = option(
+        "step",
+        PARALLELISM,
+        "Compute them per step (in pipeline bubbles) or per microbatch (less memory).",
+        before="microbatch",
+    )
+    """When weight gradients are computed: per ``microbatch``, or deferred until the end of the ``step``. The two differ in bits."""
+    redundancy: int = option(
+        1, PARALLELISM, "PNodes per pipeline stage; 2 must agree. Only in a community.", before=1, min=1, max=2
+    )
+    exact: str = option(
+        "best",
+        PARALLELISM,
+        "Which machines compute together: best (one numeric class, bit-identical), portable (wait for PNodes with portable kernels) or "
+        "mixed (every CPU and GPU, data-parallel; a second run gives other bits).",
+        before="best",
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Recipe(RecipeOptions):
+    """The validated hyperparameters of a session, whose steps are numbered from 1 to ``steps``."""
+
+    steps: int
+    mode: str = "exact"
+    optimizer: Optimizer = field(default_factory=Optimizer)
+    schedule: Schedule = field(default_factory=Schedule)
+    columns: tuple[tuple[str, str], ...] = added((), before=())
+    """Sorted pairs of an input or cost target and its dataset column, where that differs from the column in the model file. Without a
+    pair, an input whose column is missing reads the first one (:mod:`dcnr.model.recipe.columns`)."""
+    extensions: tuple[tuple[int, float], ...] = added((), before=())
+    """(former last step, learning rate after it) for each time that the session got more steps. The schedule ends at the first of them."""
+    lora: LoRA | None = added(None, before=None)
+    """The adapters that are trained while all other weights stay frozen; ``None`` = all weights are trained."""
+    trim_padding: bool = added(False, before=False)
+    """Whether a microbatch ends with its longest example, as with chat data. It changes bits, because sums get other lengths."""
+    delta_bits: int = added(0, before=0)
+    """Bits per usual value of each quantized weight update; 0 = as many as ``gradient_bits``."""
+    weight_prediction: bool = added(False, before=False)
+    """Whether the weights run one predicted step ahead of the optimizer's, which makes up for most of a ``delay``."""
+
+    def __post_init__(self) -> None:
+        _expect_made("optimizer", self.optimizer, Optimizer, tuple(OPTIMIZERS.values()))
+        _expect_made("schedule", self.schedule, Schedule, (Cosine, Linear, WSD, Constant))
+        if self.lora is not None:
+            _expect_made("lora", self.lora, LoRA, (LoRA,))
+        for name, switch in (("trim_padding", self.trim_padding), ("weight_prediction", self.weight_prediction)):
+            if type(switch) is not bool:
+                raise _wrong(name, f"must be true or false, found {_shown(switch)}")
+        counts = {
+            "seed": (self.seed, None),
+            "steps": (self.steps, 1),
+            "batch_size": (self.batch_size, 1),
+            "microbatches": (self.microbatches, 1),
+            "context": (self.context, 0),
+            "delay": (self.delay, 0),
+            "warmup": (self.schedule.warmup, 0),
+            "checkpoint_every": (self.checkpoint_every, 0),
+            "eval_every": (self.eval_every, 0),
+            "eval_batches": (self.eval_batches, 1),
+            "eval_top_k": (self.eval_top_k, 0),
+        }
+        for name, (count, least) in counts.items():
+            # Require exactly this type, because 2.0 and True would change the bytes of the record.
+            if type(count) is not int or (least is not None and count < least):
+                expected = "an integer" if least is None else f"an integer of at least {least}"
+                raise _wrong(name, f"must be {expected}, found {_shown(count)}")
+            if least is None and abs(count) > SEED_MOST:
+                raise _wrong(name, f"must be from {-SEED_MOST} to {SEED_MOST}, found {_shown(count)}")
+            if least is not None and count > COUNT_MOST:
+                raise _wrong(name, f"must be at most {COUNT_MOST}, found {_shown(count)}")
+        if self.batch_size % self.microbatches:
+            raise _wrong(
+                "batch_size",
+                f"{self.batch_size} is not divisible by {self.microbatches} microbatches: choose another number of "
+                "microbatches, because each must have the same number of examples",
+            )
+        choices: dict[str, tuple[object, Collection[str]]] = {
+            "optimizer": (self.optimizer.kind, OPTIMIZERS),
+            "implementation": (self.optimizer.implementation, IMPLEMENTATIONS),
+            "muon_dtype": (self.optimizer.muon_dtype, MUON_DTYPES),
+            "schedule": (self.schedule.kind, SCHEDULES),
+            "clip_scope": (self.clip_scope, CLIP_SCOPES),
+            "weight_gradients": (self.weight_gradients, WEIGHT_GRADIENTS),
+            "exact": (self.exact, EXACT),
+        }
+        for name, (choice, known) in choices.items():
+            if choice not in tuple(known):
+                raise _wrong(name, f"must be {_either(known)}, found {_shown(choice)}")
+        if self.int8_base and (self.optimizer.kind, self.optimizer.muon_dtype) == ("muon", "bfloat16"):
+            raise _wrong("muon_dtype", "must be float32 with base_precision int8, whose bits are equal on every CPU")
+        if self.redundancy not in (1, 2) or type(self.redundancy) is not int:
+            raise _wrong("redundancy", f"must be 1 or 2, found {_shown(self.redundancy)}")
+        if self.gradient_bits not in GRADIENT_BITS or type(self.gradient_bits) is not int:
+            raise _wrong("gradient_bits", f"must be 0, 6, 7, 8 or 16, found {_shown(self.gradient_bits)}")
+        if self.delta_bits not in DELTA_BITS or type(self.delta_bits) is not int:
+            raise _wrong("delta_bits", f"must be 0 or 4, found {_shown(self.delta_bits)}")
+        if self.delta_bits and not self.gradient_bits:
+            raise _wrong("delta_bits", f"{self.delta_bits} needs quantized gradients")
+        if self.weight_prediction and not self.delay:
+            raise _wrong("weight_prediction", "needs delay 1, which it makes up for")
+        if self.gradient_bits and self.weight_gradients != "step":
+            raise _wrong("weight_gradients", f"must be step with gradient_bits {self.gradient_bits}, found microbatch")
+        if self.int8_base and self.exact in (PORTABLE, MIXED):
+            raise _wrong(
+                "exact",
+                f"{self.exact} needs a float32 base. Leave it out with int8, where every CPU computes the same bits anyway",
+            )
+        if self.mixed and self.redundancy > 1:
+            raise _wrong("redundancy", "2 compares bits, which differ between the machines of a mixed session")
+        if self.mixed and not self.gradient_bits:
+            raise _wrong("exact", "mixed needs gradient_bits 8 or 16, because only quantized gradients add up anywhere")
+        if self.mixed and self.gradient_bits < MIXED_GRADIENT_BITS:
+            raise _wrong("exact", "mixed needs gradient_bits 8 or 16, for which the tolerance of its audits is set")
+        if self.gradient_bits and self.microbatches > QUANTIZED_MICROBATCHES_MOST:
+            raise _wrong(
+                "microbatches",
+                f"must be at most {QUANTIZED_MICROBATCHES_MOST} with gradient_bits {self.gradient_bits}, found {self.microbatches}",
+            )
+        if not self._extensions_fit():
+            raise _wrong(
+                "extensions",
+                f"must be pairs of a step below {self.steps}, ascending, and a learning rate, found {_shown(self.extensions)}",
+            )
+        if not _are_pairs(self.columns):
+            raise _wrong("columns", f"must be pairs of names, sorted, each once, found {_shown(self.columns)}")
+        betas = self.optimizer.betas
+        if type(betas) is not tuple or len(betas) != 2:
+            raise _wrong("betas", f"must be two numbers, found {_shown(betas)}")
+        numbers = {
+            "lr": self.optimizer.lr,
+            "weight_decay": self.optimizer.weight_decay,
+            "eps": self.optimizer.eps,
+            "momentum": self.optimizer.momentum,
+            "sgd_momentum": self.optimizer.sgd_momentum,
+            "min_lr": self.schedule.min_lr,
+            "clip_norm": self.clip_norm,
+        }
+        for name, value in numbers.items():
+            if not _finite(value) or value < 0:
+                raise _wrong(name, f"must be a finite number of at least 0, found {_shown(value)}")
+        if not _finite(self.schedule.decay_share) or not 0 <= self.schedule.decay_share <= 1:
+            raise _wrong("decay_share", f"must be a number from 0 to 1, found {_shown(self.schedule.decay_share)}")
+        for beta in betas:
+            if not _finite(beta) or not 0 <= beta < 1:
+                raise _wrong("betas", f"must be two numbers of at least 0 and below 1, found {_shown(beta)}")
+        # This is the largest product in the computation of a rate. If it is finite, all rates are.
+        if not math.isfinite(float(self.optimizer.lr) * min(self.schedule.warmup, self.steps)):
+            warmup = self.schedule.warmup
+            raise _wrong("lr", f"must be smaller with a warmup of {warmup} steps, found {_shown(self.optimizer.lr)}")
+
+    @property
+    def rows(self) -> int:
+        """Examples per microbatch."""
+        return self.batch_size // self.microbatches
+
+    @property
+    def mixed(self) -> bool:
+        """Whether contributors of every numeric class, and GPUs, compute microbatches."""
+        return self.exact == MIXED
+
+    @property
+    def update_bits(self) -> int:
+        """Bits per usual value of a quantized weight update; 0 = updates are not quantized."""
+        return self.delta_bits or self.gradient_bits
+
+    @property
+    def needs_home_links(self) -> bool:
+        """Whether the recipe has any setting that PNodes need the feature :data:`HOME_LINKS` for."""
+        return self.weight_prediction or 0 < min(self.gradient_bits, self.update_bits) < _BYTE_BITS
+
+    @property
+    def suffers_from_delay(self) -> bool:
+        """Whether training from random weights would need many more steps because of the delay. Adam's does, and Muon's hardly."""
+        return self.delay > 0 and self.optimizer.kind in ("adamw", "adam")
+
+    @property
+    def int8_base(self) -> bool:
+        """Whether LoRA adapters are trained on the int8 weights that serve, with the native kernels."""
+        return self.lora is not None and self.lora.base_precision == INT8
+
+    @property
+    def base_precision(self) -> str:
+        """The precision in which LoRA reads the frozen weights; '' = there are none."""
+        return "" if self.lora is None else self.lora.base_precision or FLOAT32
+
+    @property
+    def rewrites(self) -> tuple[Rewrite, ...]:
+        """The graph rewrites (:mod:`dcnr.model.rewrite`) that this recipe asks for. A record stores the names from ``Network.rewrites``."""
+        asked = (
+            self.context and f"context:{self.context}",
+            self.lora,
+            self.int8_base and INT8_BASE,
+            self.trim_padding and "trim_padding",
+        )
+        return tuple(rewrite for rewrite in asked if rewrite)
+
+    def learning_rate(self, step: int) -> float:
+        """Returns the learning rate of a step, counted from 1. It only depends on the step, so a resumed session has the same rates."""
+        for last, rate in reversed(self.extensions):
+            if step > last:
+                return rate
+        done, peak, schedule = step - 1, self.optimizer.lr, self.schedule
+        if done < schedule.warmup:
+            return peak * (done + 1) / schedule.warmup
+        curve = _cosine_by_series if self.int8_base and schedule.kind == "cosine" else SCHEDULES[schedule.kind]
+        return curve(schedule, peak, done, self.extensions[0][0] if self.extensions else self.steps)
+
+    @property
+    def newest_rate(self) -> float:
+        """The learning rate to display: the peak of the schedule or, if the session was extended, that of the steps added last."""
+        return self.extensions[-1][1] if self.extensions else self.optimizer.lr
+
+    def extended(self, steps: int, learning_rate: float) -> Recipe:
+        """Returns the recipe with a larger total of steps, of which the added ones have this learning rate."""
+        return replace(self, steps=steps, extensions=(*self.extensions, (self.steps, learning_rate)))
+
+    def _extensions_fit(self) -> bool:
+        if type(self.extensions) is not tuple or not all(
+            type(pair) is tuple and len(pair) == 2 and type(pair[0]) is int and _finite(pair[1]) and pair[1] >= 0
+            for pair in self.extensions
+        ):
+            return False
+        steps = [0, *(step for step, _ in self.extensions), self.steps]
+        return not self.extensions or all(before < after for before, after in pairwise(steps))
+
+    @property
+    def clips_network(self) -> bool:
+        """Whether gradients are clipped by their global norm, so that each update waits for the gradients of all VNodes."""
+        return self.clip_norm > 0 and self.clip_scope == "network"
+
+    @property
+    def clips_vnode(self) -> bool:
+        """Whether each VNode's gradient is clipped by its own norm."""
+        return self.clip_norm > 0 and self.clip_scope == "vnode"
+
+    def forward_version(self, step: int) -> int:
+        """Returns the number of updates in the weights that the forward and backward pass of ``step`` use: step - 1 - delay, at least 0."""
+        return max(step - 1 - self.delay, 0)
+
+    def check_delay(self) -> None:
+        """Raises :class:`UsageError` unless sessions can have this delay."""
+        if self.delay > 1:
+            raise _wrong("delay", f"must be 0 or 1, found {self.delay}")
+        if self.delay and not self.gradient_bits:
+            raise _wrong("delay", "1 needs gradient_bits, as with parallel data, because only contributors gain by it")
+
+    def needs(self, chosen: Collection[str] = ()) -> tuple[str, ...]:
+        """Returns the :data:`FEATURES` that a PNode needs for this recipe. ``chosen``: the optimizers that single nodes choose."""
+        return tuple(name for name, needed in FEATURES.items() if needed(self, {self.optimizer.kind, *chosen}))
+
+    def recorded(self, chosen: Collection[str]) -> Recipe:
+        """Returns the recipe to store in the record: without ``muon_dtype`` if nothing uses Muon, so that PNodes of the first version can
+        read it. ``chosen``: as in :meth:`needs`."""
+        if "muon" in {self.optimizer.kind, *chosen}:
+            return self
+        return replace(self, optimizer=replace(self.optimizer, muon_dtype=_before(Optimizer)["muon_dtype"]))
+
+    def to_json(self) -> dict[str, Any]:
+        value = _json(self)
+        if self.columns:
+            value["columns"] = dict(self.columns)
+        if self.lora is not None:
+            value["lora"]["targets"] = list(self.lora.targets) or "all-linear"
+            if not self.int8_base:  # Older versions can then read the recipe.
+                del value["lora"]["base_precision"]
+        return value
+
+    @staticmethod
+    def from_json(data: dict[str, Any]) -> Recipe:
+        """Parses a stored or requested recipe. Raises :class:`UsageError` for unknown keys or values out of range."""
+        values = dict(data)
+        try:
+            optimizer = dict(values.pop("optimizer", {}))
+            optimizer.setdefault("sgd_momentum", optimizer.get("momentum", 0.0))
+            if "betas" in optimizer:
+                optimizer["betas"] = tuple(optimizer["betas"])
+            schedule = _before(Schedule) | values.pop("schedule", {})
+            if "columns" in values:
+                values["columns"] = tuple(sorted(values["columns"].items()))
+            if "extensions" in values:
+                values["extensions"] = tuple((step, rate) for step, rate in values["extensions"])
+            if "lora" in values:
+                values["lora"] = LoRA(**values["lora"])
+            return Recipe(
+                optimizer=Optimizer(**_before(Optimizer) | optimizer),
+                schedule=Schedule(**schedule),
+                **_before(Recipe) | values,
+            )
+        except (TypeError, ValueError, AttributeError) as error:
+            raise UsageError(f"malformed recipe: {error}") from error
+
+    @staticmethod
+    def from_bytes(data: bytes) -> Recipe:
+        try:
+            return Recipe.from_json(json.loads(data))
+        except (ValueError, TypeError, AttributeError, RecursionError) as error:
+            raise UsageError(f"malformed recipe: {error}") from error
+
+
+FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
+    PORTABLE: lambda recipe, _: recipe.exact == "portable",
+    MIXED: lambda recipe, _: recipe.mixed,
+    "muon-float32": lambda recipe, optimizers: "muon" in optimizers and recipe.optimizer.muon_dtype == "float32",
+    SEPARATE_WEIGHT_GRADIENTS: lambda recipe, _: recipe.weight_gradients == "step",
+    "columns": lambda recipe, _: recipe.columns != (),
+    "eval-top-k": lambda recipe, _: recipe.eval_top_k != 0,
+    "extensions": lambda recipe, _: recipe.extensions != (),
+    "gradient-bits": lambda recipe, _: recipe.gradient_bits != 0,
+    "delay": lambda recipe, _: recipe.delay != 0,
+    HOME_LINKS: lambda recipe, _: recipe.needs_home_links,
+    LORA: lambda recipe, _: recipe.lora is not None,
+    LORA_INT8: lambda recipe, _: recipe.int8_base,
+    "context": lambda recipe, _: recipe.context != 0,
+    "trim-padding": lambda recipe, _: recipe.trim_padding,
+    INFERENCE: lambda recipe, _: False,
+    RELEASES: lambda *_: False,
+    "min-tokens": lambda *_: False,
+    "long-context": lambda *_: False,
+    "pipelined-prefill": lambda *_: False,
+    SIGNED_TOKENS: lambda *_: False,
+    "streamed-audits": lambda *_: False,
+    UNMERGED_ADAPTERS: lambda *_: False,
+    **{each.feature: lambda *_: False for each in WEIGHT_FORMATS.values() if each.feature},
+}
+"""The table of all that a PNode may be able to do, each with a test of whether a recipe needs it, given all optimizers in
+use. A PNode announces the rows that its code and its machine support, and only gets work that needs no others. Some rows are
+only read by peers of 0.6.0."""
+
+
+def missing_features(needed: Iterable[str], announced: Iterable[str]) -> frozenset[str]:
+    """Returns the :data:`FEATURES` that some work needs, and that a PNode has not announced."""
+    return frozenset(needed).difference(announced)
+
+
+def remedy_for(missing: frozenset[str]) -> str:
+    """Returns the names of the features that a PNode lacks, and what gives them to it, as the end of a sentence."""
+    if missing == {PORTABLE}:
+        return "the portable kernels: add --portable to `dcnr pnode` or `dcnr join`"
+    if missing <= {LORA_INT8, GGUF_FORMAT.feature}:
+        return "the native kernels: see `dcnr doctor` there"
+    return f"support for {', '.join(sorted(missing))}: upgrade DCNR"
+
+
+def _json(choices: Any) -> dict[str, Any]:
+    """Serializes a recipe, optimizer or schedule, without the added fields that have their ``before`` value."""
+    values = ((part, getattr(choices, part.name)) for part in sorted(fields(choices), key=lambda f: f.name != "steps"))
+    return {
+        part.name: _json(value) if is_dataclass(value) else value
+        for part, value in values
+        if not ("before" in part.metadata and value == part.metadata["before"])
+    }
+
+
+def _before(kind: type) -> dict[str, Any]:
+    """Returns the values that a stored recipe, optimizer or schedule implies for missing fields, which the first version lacked."""
+    return {part.name: part.metadata["before"] for part in fields(kind) if "before" in part.metadata}
+
+
+def check_sampling_seed(seed: int) -> None:
+    """Raises :class:`UsageError` if a seed for sampling text is out of range."""
+    least, most = SAMPLING_SEEDS
+    if not least <= seed <= most:
+        raise _wrong("seed", f"must be from {least} to {most}, found {_shown(seed)}")
+
+
+def _expect_made(what: str, value: object, kind: type, makers: Sequence[Callable[..., object]]) -> None:
+    """Raises :class:`UsageError` unless ``value`` is an optimizer or schedule object. For ``"adamw"``, it suggests ``dcnr.AdamW(...)``."""
+    if isinstance(value, kind):
+        return
+    from dcnr.base.name_lists import nearest
+
+    names = {maker.__name__.lower(): f"dcnr.{maker.__name__}(...)" for maker in makers}
+    word = value if isinstance(value, str) else getattr(value, "__name__", "")
+    meant = nearest(word.lower(), tuple(names), "none").strip("'")
+    expected = names.get(meant, f"one of {', '.join(names.values())}")
+    raise UsageError(f"{what}: found {_shown(value)}, expected {expected}")
+
+
+def _wrong(argument: str, problem: str) -> UsageError:
+    return UsageError(f"{argument} {problem}", argument=argument)
+
+
+def _either(names: Collection[str]) -> str:
+    *most, last = names
+    return f"{', '.join(most)} or {last}"
+
+
+def _are_pairs(value: object) -> bool:
+    """Whether the value is a tuple of pairs of non-empty strings, sorted by their first elements, which are unique."""
+    if type(value) is not tuple or not all(type(pair) is tuple and len(pair) == 2 for pair in value):
+        return False
+    if not all(type(name) is str and name for pair in value for name in pair):
+        return False
+    names = [name for name, _ in value]
+    return names == sorted(set(names))
+
+
+def _finite(value: object) -> bool:
+    """Whether the value is an integer or a float (no bool) that is finite as a float."""
+    try:
+        return isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)
+    except OverflowError:
+        return False
+
+
+def _shown(value: object) -> str:
+    """Format a value for a message. Long ones are shortened."""
+    if type(value) is int and abs(value) > 10**40:
+        return "a number of more than 40 digits"
+    shown = repr(value)
+    return shown if len(shown) <= 60 else f"{shown[:60]}.."
+
+
+def grad_scale(grad_squares: list[float], clip_norm: float) -> float:
+    """Returns the clipping factor of ``torch.nn.utils.clip_grad_norm_``: min(1, clip / (norm + 1e-6)), or 1.0 if ``clip_norm`` is 0.
+    ``grad_squares``: squared norms in the order of ``nodes``, or one VNode's own. The left fold in float64 determines the bits."""
+    total = 0.0
+    for value in grad_squares:
+        total += value
+    return 1.0 if clip_norm == 0 else min(1.0, clip_norm / (math.sqrt(total) + 1e-6))
+
+
+def root_mean_square(squares: Sequence[float], elements: int) -> float:
+    """Returns the root mean square of an activation from its sums of squares per microbatch, added left to right in float64."""
+    total = 0.0
+    for square in squares:
+        total += square
+    return math.sqrt(total / elements)
+
+
+def step_loss(losses: Sequence[Sequence[float]], weights: Sequence[float]) -> float:
+    """Returns the loss of a step from the losses of each cost (its microbatches in order) and the costs' weights. The order determines the
+    bits: a left fold in float64 over microbatches, then over the weighted costs in the definition's order."""
+    total = 0.0
+    for microbatches, weight in zip(losses, weights, strict=True):
+        mean = 0.0
+        for loss in microbatches:
+            mean += loss
+        total += weight * mean
+    return total

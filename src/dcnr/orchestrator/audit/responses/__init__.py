@@ -1,0 +1,1 @@
+"""Audits of inference: trusted PNodes resample the responses of untrusted ones. Start at ``audits``."""

@@ -1,1 +1,0 @@
-"""The data model of a training session: record, log, checkpoint manifests, releases and events. :mod:`dcnr.training` has its recipe."""

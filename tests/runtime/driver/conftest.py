@@ -1,0 +1,1 @@
+from tests.blocking_calls import no_blocking_call_on_the_loop  # noqa: F401
