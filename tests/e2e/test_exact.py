@@ -18,7 +18,7 @@ from dcnr.compute.oracle import Trainer
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import MetricSpec, canonical_json, json_bytes
-from dcnr.model.network import METRICS
+from dcnr.model.model import METRICS
 from dcnr.model.recipe.recipe import Optimizer, Recipe, Schedule
 from dcnr.protocol.session.events import CheckpointCommitted, Other, PNodeLost, RecoveryPhase, StepDone, Stopped
 from dcnr.protocol.session.record import Record

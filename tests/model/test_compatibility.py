@@ -12,7 +12,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.compatibility import announced, catalogue_digest, needed, offered, recorded, required
 from dcnr.model.graph import ConfigValue
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.node_type import Key, NodeType
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.types import CATALOGUE, register
@@ -43,14 +43,14 @@ def later(name: str, revision: int = 1, package: str = "", like: str = "relu") -
     return replace(CATALOGUE[like], name=name, aliases=(), revision=revision, package=package)
 
 
-def a_network(kind: str = "relu", **config: str) -> Network:
+def a_network(kind: str = "relu", **config: str) -> Model:
     return analyse(network(
         entry("first"), node("first", "linear", in_dim=4, out_dim=4, **config), edge("first", "between"),
         node("between", kind), edge("between", "loss"), node("loss", "cost", cost_function="mse"), cost("loss"),
     ))  # fmt: skip
 
 
-def fits(found: Network, record: tuple[str, tuple[str, ...]], pnode: frozenset[str]) -> bool:
+def fits(found: Model, record: tuple[str, tuple[str, ...]], pnode: frozenset[str]) -> bool:
     return required((found,), *record) <= pnode
 
 

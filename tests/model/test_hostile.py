@@ -1,4 +1,4 @@
-"""Network files from anybody: never anything but InvalidNetwork, and never more memory than the file explains."""
+"""Model files from anybody: never anything but InvalidNetwork, and never more memory than the file explains."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from dcnr.model.checks import MORE
 from dcnr.model.graph import canonical_json, from_canonical_json
 from dcnr.model.io import yaml_file
 from dcnr.model.io.yaml_file import load_network
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.types import PROBLEM_MOST
 from tests.model.test_yaml_network import FILE
 
@@ -171,7 +171,7 @@ def written() -> bytes:
     return canonical_json(load_network(FILE))
 
 
-def on_the_wire(change: Callable[[Any], None]) -> Network:
+def on_the_wire(change: Callable[[Any], None]) -> Model:
     """What an orchestrator does with a definition, after a change of its JSON."""
     document = json.loads(written())
     change(document)

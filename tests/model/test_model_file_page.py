@@ -15,7 +15,7 @@ from typer.testing import CliRunner
 from dcnr.cli.main import app
 from dcnr.errors import InvalidNetwork
 from dcnr.model.io.yaml_file import ENTRY_KEYS, TOP_KEYS, load_analysed
-from dcnr.model.network import METRICS
+from dcnr.model.model import METRICS
 from dcnr.model.reference import keys_markdown
 from dcnr.model.types import COMMON_KEYS
 from tests.sources import ROOT

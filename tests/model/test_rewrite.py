@@ -12,7 +12,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph, Symbol
 from dcnr.model.graph import Definition, MetricSpec, OutputSpec
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.rewrite import SERVING, TRAINING, as_written, computed_in, rewritten
 
 HEADS = 3
@@ -44,7 +44,7 @@ def graph(
     return g
 
 
-def run(definition: Definition, names: tuple[str, ...] = TRAINING) -> Network:
+def run(definition: Definition, names: tuple[str, ...] = TRAINING) -> Model:
     return rewritten(analyse(definition), names)
 
 

@@ -7,24 +7,24 @@ import pytest
 import dcnr
 from dcnr.model.analysis import analyse
 from dcnr.model.metrics import classes, classifier, predicts_tokens, top_k, top_k_problem
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import mlp
 from tests.numerics.networks import gpt
 
 
-def pictures(classes: int) -> Network:
+def pictures(classes: int) -> Model:
     return analyse(mlp(64, [8], classes, "ce_logits").definition())
 
 
-def text(classes: int = 50) -> Network:
+def text(classes: int = 50) -> Model:
     """In the form for training, in which the head contains the cost."""
     found = rewritten(analyse(gpt(layers=1, dim=8, heads=2, vocab=classes, context=4, output=False)), TRAINING)
     assert "tied_lm_head_ce" in {node.type for node in found.definition.nodes}
     return found
 
 
-def sentiment() -> Network:
+def sentiment() -> Model:
     """One class for a whole text."""
     g = dcnr.Graph("sentiment")
     words = g.embedder(g.input("tokens", [6], "int64"), vocab_size=50, dim=4)
@@ -32,7 +32,7 @@ def sentiment() -> Network:
     return analyse(g.definition())
 
 
-def several() -> Network:
+def several() -> Model:
     g = dcnr.Graph("several")
     x = g.input("x", [4], "float32")
     g.cost("mse", g.linear(x, out_dim=2), target="distance", weight=5.0)
@@ -58,7 +58,7 @@ def test_tokens_are_predicted_position_by_position() -> None:
     ],
     ids=["10 classes", "11 classes", "text", "sentiment", "several costs", "squared error"],
 )
-def test_a_top_k_accuracy_is_usual_for_many_classes(network: Network, usual: int) -> None:
+def test_a_top_k_accuracy_is_usual_for_many_classes(network: Model, usual: int) -> None:
     assert top_k(network, 0) == usual
     assert top_k(network, 2) == (2 if usual else 0)
 

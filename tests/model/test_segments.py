@@ -9,7 +9,7 @@ from hypothesis import given, reject, settings
 from dcnr.errors import InvalidNetwork
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.node_type import TensorSpec
 from tests.model.graphs import cost, edge, entry, network, node
 from tests.model.test_analysis import tied
@@ -43,7 +43,7 @@ def definitions(draw: st.DrawFn) -> Definition:
 
 
 @st.composite
-def placed(draw: st.DrawFn) -> tuple[Network, dict[str, str]]:
+def placed(draw: st.DrawFn) -> tuple[Model, dict[str, str]]:
     definition = draw(definitions())
     try:
         analysed = analyse(definition)
@@ -62,7 +62,7 @@ def placed(draw: st.DrawFn) -> tuple[Network, dict[str, str]]:
 @pytest.mark.trial
 @settings(max_examples=200, deadline=None)
 @given(placed())
-def test_segments_of_random_placements(case: tuple[Network, dict[str, str]]) -> None:
+def test_segments_of_random_placements(case: tuple[Model, dict[str, str]]) -> None:
     analysed, placement = case
     edges = analysed.definition.edges
     place = {vnode: index for index, vnode in enumerate(analysed.order)}
@@ -97,7 +97,7 @@ def test_segments_of_random_placements(case: tuple[Network, dict[str, str]]) -> 
 @pytest.mark.trial
 @settings(max_examples=100, deadline=None)
 @given(placed())
-def test_gradient_edges_by_their_definition(case: tuple[Network, dict[str, str]]) -> None:
+def test_gradient_edges_by_their_definition(case: tuple[Model, dict[str, str]]) -> None:
     analysed, _ = case
     edges = analysed.definition.edges
     costs = {c.node_id for c in analysed.definition.costs}

@@ -10,7 +10,7 @@ import numpy as np
 
 from dcnr.ids import VNodeId
 from dcnr.model.graph import ConfigValue, CostSpec, Definition, Edge, InputSpec, Node, OutputSpec
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 
 Columns = dict[str, np.ndarray[Any, Any]]
 
@@ -133,7 +133,7 @@ def mlp_rows(rows: int = 64, *, precision: str = "float32", seed: int = 0) -> Co
     }
 
 
-def placements(network: Network) -> dict[str, dict[VNodeId, str]]:
+def placements(network: Model) -> dict[str, dict[VNodeId, str]]:
     """Ways to cut a network: whole, one host per placement unit, two halves, and hosts in turn (many small segments)."""
     unit_of = {}
     for index, groups in enumerate(network.placement_units()):
@@ -149,6 +149,6 @@ def placements(network: Network) -> dict[str, dict[VNodeId, str]]:
     }
 
 
-def cuts(network: Network) -> list[dict[VNodeId, str]]:
+def cuts(network: Model) -> list[dict[VNodeId, str]]:
     """Two large segments, and many small ones. An oracle without a placement is the whole network on one host."""
     return [placements(network)[name] for name in ("halves", "turns")]

@@ -25,7 +25,7 @@ from dcnr.ids import AUDIT, Incarnation, Instance, PeerId, SessionId, Sha256, VN
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import canonical_json
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.protocol.messages.frames import Direction
@@ -204,7 +204,7 @@ def test_two_signed_hashes_of_one_state_prove_that_the_stored_one_is_wrong(tmp_p
 def test_the_state_of_a_frozen_vnode_is_signed_as_it_is_stored(tmp_path: Path) -> None:
     """Also if another session has trained it, whose object contains an optimizer, and at any step."""
 
-    def network(*, trainable: bool) -> Network:
+    def network(*, trainable: bool) -> Model:
         graph = Graph("two")
         first = graph.linear(graph.input("x", [6], column="x"), out_dim=5, trainable=trainable, id="first")
         second = graph.linear(first, out_dim=3, id="second")

@@ -168,7 +168,7 @@ def test_float64_weights_after_six_steps(
 ) -> None:
     rows, recipe = token_rows(ignored=0.1), _recipe(optimizer)
     trainer = Trainer(gpt(precision="float64", output=output), recipe, rows)
-    assert ("tied_head" in trainer.network.rewrites) is not output
+    assert ("tied_head" in trainer.model.rewrites) is not output
     theirs = _by_hand(trainer.state_dict(), rows, recipe, _decaying_matrices(recipe, torchs, **how))
     losses = [result.loss for result in trainer.run(6)]
     np.testing.assert_allclose(losses, theirs.losses, rtol=1e-9)
@@ -233,7 +233,7 @@ def test_every_nodes_own_choices_beside_the_sessions() -> None:
     for name, value in trainer.state_dict().items():
         np.testing.assert_allclose(value, theirs.weights[name], rtol=1e-9, atol=1e-12, err_msg=name)
         assert np.array_equal(value, start[name]) == name.startswith("attention0."), name
-    for placement in cuts(trainer.network):
+    for placement in cuts(trainer.model):
         other = Trainer(definition, recipe, rows, placement=placement)
         assert [result.loss for result in other.run(6)] == losses
         assert other.state_objects() == trainer.state_objects()

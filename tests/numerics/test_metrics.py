@@ -12,7 +12,7 @@ from dcnr.compute.oracle import Trainer
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, MetricSpec
-from dcnr.model.network import METRICS
+from dcnr.model.model import METRICS
 from dcnr.model.recipe.recipe import SGD, AdamW, Cosine, Recipe
 from tests.numerics.networks import cuts, gpt, mlp, mlp_rows, token_rows, with_config
 

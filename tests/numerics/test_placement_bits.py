@@ -11,7 +11,7 @@ from dcnr.compute.oracle import Trainer
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import ConfigValue, Definition
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import SGD, WSD, Adam, AdamW, Cosine, Linear, Muon, Optimizer, Recipe
 from tests.numerics.networks import Columns, cuts, gpt, mlp, mlp_rows, token_rows, with_config
 
@@ -27,7 +27,7 @@ OPTIMIZERS = {
 
 
 def _run(
-    network: Network, rows: Columns, optimizer: Optimizer, placement: dict[VNodeId, str] | None
+    network: Model, rows: Columns, optimizer: Optimizer, placement: dict[VNodeId, str] | None
 ) -> tuple[dict[VNodeId, bytes], list[tuple[float, float]]]:
     """Three steps, so that the third begins with what the optimizer has kept, of three microbatches: two have one sum only."""
     recipe = Recipe(
@@ -54,7 +54,7 @@ def _colocated(definition: Definition) -> Definition:
 )
 def test_tied_gpt_with_dropout_clipping_and_microbatches(optimizer: str, output: bool) -> None:
     rows = token_rows(ignored=0.2)
-    network = Trainer(gpt(dropout=0.1, output=output), Recipe(steps=6), rows).network
+    network = Trainer(gpt(dropout=0.1, output=output), Recipe(steps=6), rows).model
     assert ("tied_head" in network.rewrites) is not output
     whole = _run(network, rows, OPTIMIZERS[optimizer], None)
     assert any(scale < 1.0 for _, scale in whole[1])

@@ -16,7 +16,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph, Symbol
 from dcnr.model.graph import ConfigValue, Definition
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import Optimizer, Recipe
 from dcnr.model.types import CATALOGUE
 from tests.numerics.networks import with_config
@@ -156,7 +156,7 @@ def networks(draw: st.DrawFn) -> Definition:
 
 
 @st.composite
-def placements(draw: st.DrawFn, network: Network) -> dict[VNodeId, str]:
+def placements(draw: st.DrawFn, network: Model) -> dict[VNodeId, str]:
     hosts: dict[VNodeId, str] = {}
     for unit in network.placement_units():
         host = draw(st.sampled_from("abc"))

@@ -23,8 +23,8 @@ def both(explicit: bool, **options: Any) -> tuple[Trainer, Trainer]:
     definition = graph(explicit=explicit, order=(2, 0, 1), precision="float64").definition()
     recipe = Recipe(steps=10, batch_size=8, microbatches=2, **options)
     run, written = Trainer(definition, recipe, ROWS), Trainer(definition, recipe, ROWS, rewrites=())
-    assert run.network.rewrites == ("attention_heads", "tied_head")
-    assert written.network.rewrites == ()
+    assert run.model.rewrites == ("attention_heads", "tied_head")
+    assert written.model.rewrites == ()
     return run, written
 
 
@@ -68,7 +68,7 @@ def test_the_bits_of_a_rewritten_network_are_those_of_any_split() -> None:
     recipe = Recipe(steps=3, batch_size=4, microbatches=2)
     whole = Trainer(definition, recipe, rows)
     whole.run(3)
-    for name, placement in placements(whole.network).items():
+    for name, placement in placements(whole.model).items():
         split = Trainer(definition, recipe, rows, placement=placement)
         split.run(3)
         assert split.state_objects() == whole.state_objects(), name

@@ -28,7 +28,7 @@ STATEFUL = frozenset({A, B})
 def machine() -> StepMachine:
     recipe = Recipe(steps=STEPS, batch_size=2, microbatches=MICROBATCHES)
     segments = NETWORK.segments({v: str(peer) for v, peer in PLACEMENT.items()})
-    return StepMachine(network=NETWORK, segments=segments, recipe=recipe, base_step=0, window=4)
+    return StepMachine(model=NETWORK, segments=segments, recipe=recipe, base_step=0, window=4)
 
 
 def adopted(version: int, **values: Any) -> m.Adopted:

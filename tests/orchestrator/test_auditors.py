@@ -66,7 +66,7 @@ class Office:
     def find(self, excluded: Sequence[str] = ("audited",), session: str = "s", **named: Any) -> None:
         wanted = AuditorQuery(
             session=SessionId(session),
-            network=MODEL,
+            model=MODEL,
             privacy=PUBLIC_DATA,
             numeric_class="one",
             draw=Draw(interval=Sha256("interval"), secret="", next=""),
@@ -216,7 +216,7 @@ def test_after_a_complaint_or_a_delay_a_trusted_pnode_decides(said: Any, *, deci
         access=SimpleNamespace(standing=Standing(privacy=PUBLIC_DATA)),
         id="s",
         microbatches=None,
-        network=MODEL,
+        model=MODEL,
         log=SimpleNamespace(state=SessionState()),
     )
     spot = SimpleNamespace(peer="audited", numeric_class="one")

@@ -377,7 +377,7 @@ def test_nobody_stores_a_checkpoint_as_an_updater_once_a_pipeline_is_logged():
     host = Spot(peer=PeerId("host"), incarnation=Incarnation(boot=1, nonce="n"), worker=0, numeric_class="")
     session = SimpleNamespace(
         effects=SimpleNamespace(limits=LIMITS, nodes=SimpleNamespace(neighbour=None)),
-        network=analyse(mlp(4, [4], 4).definition()),
+        model=analyse(mlp(4, [4], 4).definition()),
         recipe=Recipe(steps=9, gradient_bits=8),
         state=SessionState(placement={"linear_0": host}, data_parallel=True),
         steps=SimpleNamespace(next_step=6),

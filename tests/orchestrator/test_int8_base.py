@@ -64,7 +64,7 @@ def test_work_is_shared_by_the_speed_of_the_kernels_that_do_it():
     for precision, microbatches in (("int8", {"a": 4, "b": 4}), ("float32", {"a": 1, "b": 7})):
         asked = problem(*nodes, recipe=replace(RECIPE, lora=LoRA(base_precision=precision)))
         assert StepEstimator(asked, solve(asked)).step(8).microbatches == microbatches
-    assert microbatch_gflops(problem().network, nodes[0].capabilities, INT8_CLASS) == 370.0
+    assert microbatch_gflops(problem().model, nodes[0].capabilities, INT8_CLASS) == 370.0
 
 
 def test_a_replica_is_placed_by_the_speed_of_the_native_kernels():
@@ -90,7 +90,7 @@ def test_without_native_kernels_the_reason_names_both_remedies():
 @pytest.mark.trial
 @pytest.mark.parametrize("pnodes", ["a", "ab"])
 def test_a_pipeline_is_only_placed_where_a_microbatch_fits(pnodes):
-    network = problem().network
+    network = problem().model
     whole_bytes = memory(network, network.order, rows=1, window=1, training=True).total
     rooms = range(whole_bytes * 3 // 4, whole_bytes * 21 // 20, whole_bytes // 100)
     answers = [solve(problem(*(new(peer, memory_bytes=room) for peer in pnodes), recipe=PIPELINE)) for room in rooms]
@@ -106,7 +106,7 @@ def test_a_pipeline_has_the_memory_that_its_hosts_will_reserve():
         asked = problem(new("a", memory_bytes=size), new("b", memory_bytes=size), recipe=PIPELINE, model=model)
         if not isinstance(placement := solve(asked), str):
             placed += 1
-            needs = bytes_needed(asked.network, PIPELINE, placement.window, placement.spots, {})
+            needs = bytes_needed(asked.model, PIPELINE, placement.window, placement.spots, {})
             assert placement.window >= 1
             assert asked.has_room(placement, needs)
     assert 0 < placed < len(sizes)

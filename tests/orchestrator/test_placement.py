@@ -14,7 +14,7 @@ from dcnr.ids import PeerId, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.memory import BACKWARD_WORK, edge_bytes, memory, unit_cost
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import PORTABLE, Recipe
 from dcnr.model.templates import gpt, mlp
 from dcnr.orchestrator.placement import cost, search
@@ -36,9 +36,9 @@ def candidates(*gflops: float, memory_bytes: int = 1 << 30, numeric_class: str =
     )
 
 
-def a_problem(network: Network, offers: tuple[Candidate, ...], rows: int = 64) -> Problem:
+def a_problem(network: Model, offers: tuple[Candidate, ...], rows: int = 64) -> Problem:
     return Problem(
-        network=network,
+        model=network,
         candidates=offers,
         rows=rows,
         training=True,
@@ -78,7 +78,7 @@ def test_a_pnode_that_is_often_away_is_an_updater_only_if_no_other_can_be() -> N
 
 def need(problem: Problem, vnodes: list[VNodeId], window: int) -> int:
     return memory(
-        problem.network,
+        problem.model,
         vnodes,
         rows=problem.rows,
         window=window,
@@ -91,7 +91,7 @@ def need(problem: Problem, vnodes: list[VNodeId], window: int) -> int:
 
 def slowest_s(problem: Problem, spots: dict[VNodeId, PeerId]) -> float:
     """The slowest PNode's seconds per microbatch, written down anew from the model's description."""
-    network, links = problem.network, {c.peer: c.link_bytes_per_s for c in problem.candidates}
+    network, links = problem.model, {c.peer: c.link_bytes_per_s for c in problem.candidates}
     speed = {c.peer: c.gflops * cost.KERNEL_SHARE * 1e9 for c in problem.candidates}
     seconds = dict.fromkeys(speed, 0.0)
     for groups in network.placement_units():
@@ -131,9 +131,7 @@ def random_problem(seed: int) -> Problem:
 
 def fits_anywhere(problem: Problem) -> bool:
     """Exhaustively, with one microbatch open."""
-    units = [
-        [v for g in groups for v in problem.network.groups[g].vnodes] for groups in problem.network.placement_units()
-    ]
+    units = [[v for g in groups for v in problem.model.groups[g].vnodes] for groups in problem.model.placement_units()]
 
     @cache
     def size(together: tuple[int, ...]) -> int:
@@ -183,7 +181,7 @@ def test_the_same_problem_again_moves_nothing() -> None:
     assert placed > 40
 
 
-def a_chain(units: int) -> Network:
+def a_chain(units: int) -> Model:
     """Equal layers, of which each may go anywhere at little cost."""
     graph = Graph("chain")
     current = graph.input("x", [1024], "float32")
@@ -235,7 +233,7 @@ def test_vnodes_that_stay_must_still_fit() -> None:
 DIRECTLY = "because it reads the data directly"
 
 
-def those_that_read(network: Network, answer: Placement) -> set[PeerId]:
+def those_that_read(network: Model, answer: Placement) -> set[PeerId]:
     definition = network.definition
     return {answer.spots[entry.node_id] for entry in (*definition.inputs, *definition.costs)}
 

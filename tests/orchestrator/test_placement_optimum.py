@@ -16,7 +16,7 @@ import pytest
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph, Symbol
 from dcnr.model.memory import BACKWARD_WORK, edge_bytes, unit_cost
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.orchestrator.placement.cost import CUT, CUTS_MOST, FRAME_S, KERNEL_SHARE
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Candidate, Placement, Problem
 from dcnr.orchestrator.placement.search import STAY_FACTOR, solve
@@ -26,7 +26,7 @@ CASES = 300
 WITHIN = 1.05
 
 
-def random_network(draw: random.Random) -> Network:
+def random_network(draw: random.Random) -> Model:
     """3 to 7 units: layers in a chain or with branches, some of them in required groups, some tied to the first."""
     while True:
         graph = Graph("random")
@@ -85,7 +85,7 @@ def least_s(problem: Problem, offers: Sequence[Candidate], window: int) -> float
 
     Written down anew from the model of costs. Infinite where nothing fits.
     """
-    network = problem.network
+    network = problem.model
     units = [tuple(v for g in groups for v in network.groups[g].vnodes) for groups in network.placement_units()]
     unit_of = {v: number for number, unit in enumerate(units) for v in unit}
     parts = [[v for n, unit in enumerate(units) if mask >> n & 1 for v in unit] for mask in range(1 << len(units))]
@@ -108,7 +108,7 @@ def least_s(problem: Problem, offers: Sequence[Candidate], window: int) -> float
     return float((slowest * (1 + np.clip(cuts - used + 1, 0, CUTS_MOST) / CUT)).min())
 
 
-def linked(network: Network) -> set[tuple[int, int]]:
+def linked(network: Model) -> set[tuple[int, int]]:
     """Pairs of units between which there are edges."""
     unit_of = {
         v: n for n, groups in enumerate(network.placement_units()) for g in groups for v in network.groups[g].vnodes
@@ -118,9 +118,9 @@ def linked(network: Network) -> set[tuple[int, int]]:
 
 
 def cost_s(problem: Problem, answer: Placement) -> float:
-    first = [problem.network.groups[groups[0]].vnodes[0] for groups in problem.network.placement_units()]
+    first = [problem.model.groups[groups[0]].vnodes[0] for groups in problem.model.placement_units()]
     hosts = [answer.spots[vnode] for vnode in first]
-    cuts = sum(hosts[a] != hosts[b] for a, b in linked(problem.network))
+    cuts = sum(hosts[a] != hosts[b] for a, b in linked(problem.model))
     return slowest_s(problem, dict(answer.spots)) * (1 + min(max(0, cuts - len(set(hosts)) + 1), CUTS_MOST) / CUT)
 
 

@@ -17,7 +17,7 @@ from dcnr.devtools.sim.releases import _added, a_release, stored, weights
 from dcnr.devtools.sim.run import dataset
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import FEATURES, RELEASES, Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt, mlp
@@ -42,7 +42,7 @@ OFTEN = Limits(commit_least_s=0.01)
 SOON = Limits(request_timeout_s=5.0, token_ttl_s=10.0)
 
 
-def the_network() -> Network:
+def the_network() -> Model:
     """That of a stage."""
     return analyse(mlp(4, [4], 4).definition())
 

@@ -24,7 +24,7 @@ from dcnr.ids import Incarnation, Instance, PeerId, Sha256
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.inference_memory import memory
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import FEATURES, Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
@@ -59,7 +59,7 @@ class Bench:
     """An orchestrator's part, and PNodes that a test plays."""
 
     effects: Effects = field(init=False)
-    network: Network = NETWORK
+    network: Model = NETWORK
     asked: dict[PeerId, dict[str, m.ServeModel]] = field(default_factory=dict)
     """What PNodes were told to serve, and not to end, by its id."""
     told: dict[int, m.Replicas] = field(default_factory=dict)
@@ -87,7 +87,7 @@ class Bench:
             planner=Planner(self.effects, None),
             id=record.id,
             record=record,
-            network=self.network,
+            model=self.network,
             state=SessionState(),
             targets=Targets({}),
             evaluate=lambda *_: None,

@@ -16,7 +16,7 @@ from dcnr.community.membership.roster import Node
 from dcnr.errors import DCNRError, Unavailable, UsageError
 from dcnr.ids import Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
 from dcnr.model.analysis import analyse
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import FEATURES, Recipe
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import AuditDraws
@@ -41,7 +41,7 @@ from tests.records import RECORD
 PEERS = (PeerId("p1"), PeerId("p2"))
 
 
-def network() -> Network:
+def network() -> Model:
     g = dcnr.Graph("double")
     x = g.input("x", [2], "float32")
     g.output("y", g.relu(x + x))
@@ -49,20 +49,20 @@ def network() -> Network:
     return analyse(g.definition())
 
 
-def with_a_cost() -> Network:
+def with_a_cost() -> Model:
     g = dcnr.Graph("fitted")
     g.cost("mse", g.linear(g.input("x", [2], "float32"), out_dim=2), target="y", id="loss")
     return analyse(g.definition())
 
 
-def a_classifier(**config: Any) -> Network:
+def a_classifier(**config: Any) -> Model:
     g = dcnr.Graph("classes")
     head = g.linear(g.input("x", [2], "float32"), out_dim=12)
     g.cost("ce_logits", head, target="y", id="loss", **config)
     return analyse(g.definition())
 
 
-def a_generator() -> Network:
+def a_generator() -> Model:
     g = dcnr.Graph("words")
     g.output("logits", g.linear(g.embedder(g.input("tokens", [4], "int64"), vocab_size=8, dim=2), out_dim=8))
     return analyse(g.definition())
@@ -76,7 +76,7 @@ def tensor(rows: int = 2, name: str = "x", width: int = 2) -> m.InlineTensor:
 class Bench:
     """An orchestrator's serving, two PNodes played by the test, handles counted."""
 
-    network: Network = field(default_factory=network)
+    network: Model = field(default_factory=network)
     effects: Effects = field(init=False)
     handles: set[int] = field(default_factory=set)
     responses: list[m.Message] = field(default_factory=list)
@@ -121,7 +121,7 @@ class Bench:
             planner=Planner(self.effects, None),
             id=record.id,
             record=record,
-            network=found,
+            model=found,
             state=SessionState(),
             targets=Targets({}),
             evaluate=self.serving.evaluate,
@@ -185,8 +185,8 @@ class Bench:
 
     def result(self, position: int, rows: int = 2) -> None:
         """A PNode sends an output of the newest microbatch."""
-        output = self.owner.network.definition.outputs[position]
-        spec = self.owner.network.vnodes[output.node_id].outputs[output.slot_id]
+        output = self.owner.model.definition.outputs[position]
+        spec = self.owner.model.vnodes[output.node_id].outputs[output.slot_id]
         handle = Handle(100 + len(self.opened) * 10 + position)
         self.handles.add(handle)
         frame = m.TensorFrame(

@@ -47,7 +47,7 @@ def a_machine(
 ) -> StepMachine:
     placement = {v: "left" if hosts == 1 or v == C else "right" for v in NETWORK.vnodes}
     return StepMachine(
-        network=NETWORK,
+        model=NETWORK,
         segments=NETWORK.segments(placement),
         recipe=Recipe(
             steps=steps,
@@ -362,7 +362,7 @@ def a_measuring_machine() -> StepMachine:
     network = analyse(replace(a_network().definition(), metrics=metrics))
     segments = network.segments(dict.fromkeys(network.vnodes, "here"))
     recipe = Recipe(steps=1, batch_size=2, microbatches=2)
-    return StepMachine(network=network, segments=segments, recipe=recipe, base_step=0, window=2)
+    return StepMachine(model=network, segments=segments, recipe=recipe, base_step=0, window=2)
 
 
 def test_a_step_waits_for_its_measured_activations_and_folds_them_in_order() -> None:

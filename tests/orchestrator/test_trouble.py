@@ -446,7 +446,7 @@ def test_a_session_that_no_pnode_can_train_is_refused_with_that_reason() -> None
 def test_a_session_waits_for_memory_that_only_separate_weight_gradients_need() -> None:
     stage = Stage(pnodes=1, recipe=RECIPE)
     lean, wide = (
-        need_of(replace(PROBLEM, weight_gradients=how), tuple(PROBLEM.network.vnodes), 1)
+        need_of(replace(PROBLEM, weight_gradients=how), tuple(PROBLEM.model.vnodes), 1)
         for how in ("microbatch", "step")
     )
     assert lean < wide

@@ -10,7 +10,7 @@ import pytest
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.placement import cost, search
 from dcnr.orchestrator.placement.problem import Placement
@@ -19,12 +19,12 @@ from dcnr.orchestrator.placement.units import merged, paired
 from tests.orchestrator.test_placement import a_problem, candidates
 
 
-def decoder(tied: bool = False, layers: int = 8) -> Network:
+def decoder(tied: bool = False, layers: int = 8) -> Model:
     graph = templates.gpt(layers=layers, dim=512, heads=8, vocab=8192, context=128, tied=tied)
     return rewritten(analyse(graph.definition()), TRAINING)
 
 
-def cut_tensors(network: Network, answer: Placement) -> list[tuple[int, ...]]:
+def cut_tensors(network: Model, answer: Placement) -> list[tuple[int, ...]]:
     """Shapes that cross between PNodes."""
     return [
         network.vnodes[edge.source].outputs[edge.source_slot].shape

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
-from dcnr.model.network import Segment
+from dcnr.model.model import Segment
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.templates import mlp
 from dcnr.pnode.audit.misbehaving import KINDS, Misbehaviour, Tampering, announced
@@ -21,13 +21,13 @@ NETWORK = analyse(mlp(4, [4], 4).definition())
 
 def backward(step: int, microbatch: int = 0, segment: Segment = SEGMENT) -> Backward:
     return Backward(
-        network=NETWORK, segment=segment, saved=Handle(1), states=(), grads=(), step=step, microbatch=microbatch
+        model=NETWORK, segment=segment, saved=Handle(1), states=(), grads=(), step=step, microbatch=microbatch
     )
 
 
 def forward(step: int, microbatch: int = 0, *, training: bool = True) -> Forward:
     return Forward(
-        network=NETWORK,
+        model=NETWORK,
         recipe=Recipe(steps=1),
         segment=SEGMENT,
         states=(),
@@ -42,7 +42,7 @@ def forward(step: int, microbatch: int = 0, *, training: bool = True) -> Forward
 
 def update(step: int) -> Update:
     states = ((VNodeId("x"), Handle(1)),)
-    return Update(network=NETWORK, recipe=Recipe(steps=1), states=states, step=step, grad_scale=1.0)
+    return Update(model=NETWORK, recipe=Recipe(steps=1), states=states, step=step, grad_scale=1.0)
 
 
 def test_only_training_is_wrong() -> None:

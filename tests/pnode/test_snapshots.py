@@ -42,7 +42,7 @@ class Bench:
         self.session, self.instance, self.owner = SESSION, Instance(2), OWNER
         self.auditing = False
         self.recipe = Recipe(steps=100, batch_size=1, microbatches=1, checkpoint_every=2)
-        self.network = SimpleNamespace(
+        self.model = SimpleNamespace(
             frozen=frozenset(), vnodes=dict.fromkeys((A, B, FIXED), SimpleNamespace(parameter_bytes=10))
         )
         self.limits = replace(LIMITS, copies_bytes=copies_bytes)

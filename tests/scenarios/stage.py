@@ -48,12 +48,12 @@ def halves(problem: Problem) -> Placement | str:
     peers = [c.peer for c in problem.candidates]
     if not peers:
         return "no PNode is here"
-    units = problem.network.placement_units()
+    units = problem.model.placement_units()
     spots = {}
     for number, groups in enumerate(units):
         peer = peers[number * len(peers) // len(units)]
-        spots.update({v: peer for group in groups for v in problem.network.groups[group].vnodes})
-    spots = {v: spots[v] for v in problem.network.vnodes}
+        spots.update({v: peer for group in groups for v in problem.model.groups[group].vnodes})
+    spots = {v: spots[v] for v in problem.model.vnodes}
     return Placement(spots=spots, window=2, why=dict.fromkeys(spots, "its half"), stages={})
 
 

@@ -35,10 +35,10 @@ class Size:
 
 
 def real(name):
-    model, _ = open_model(name, "")
+    opened, _ = open_model(name, "")
     return Size(
-        model=model,
-        memory_mib=PROPOSED_MEMORY_MIB if name == PROPOSED else math.ceil(week_bytes(model.network) / MIB),
+        model=opened,
+        memory_mib=PROPOSED_MEMORY_MIB if name == PROPOSED else math.ceil(week_bytes(opened.model) / MIB),
         threads=2,
         question=BROAD_QUESTION,
         # A smaller model's step would end between two questions.
@@ -51,12 +51,12 @@ def real(name):
 
 
 def tiny(folder):
-    model, _ = open_model(folder, "")
+    opened, _ = open_model(folder, "")
     # The headroom for the PNode's own process would have room for a second tiny model, but not for a real one.
-    memory_bytes = week_bytes(model.network) - LIMITS.pnode_overhead_bytes
+    memory_bytes = week_bytes(opened.model) - LIMITS.pnode_overhead_bytes
     assert memory_bytes < 2 * LIMITS.serving_overhead_bytes, "a second serving process would fit"
     return Size(
-        model=model,
+        model=opened,
         memory_mib=math.ceil(memory_bytes / MIB),
         threads=1,
         question=QUESTION,

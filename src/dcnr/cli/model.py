@@ -20,7 +20,7 @@ from dcnr.errors import UnknownName, UsageError
 from dcnr.model.graph import canonical_json
 
 if TYPE_CHECKING:
-    from dcnr.model.network import Network
+    from dcnr.model.model import Model
     from dcnr.model.node_type import Key, NodeType
 
 app = typer.Typer(
@@ -172,7 +172,7 @@ def show(
     )
 
 
-def _lengths(model: Network) -> dict[str, str]:
+def _lengths(model: Model) -> dict[str, str]:
     """The field of ``dcnr model show`` with a language model's positions and default row length; none for other models."""
     from dcnr.model.positions import declared_length, positions
 
@@ -205,16 +205,16 @@ def analyze(
     from dcnr.model.statistics import figures
 
     recipe = TrainOptions("", "", steps=1, optimizer=make_optimizer(optimizer, momentum=momentum), **options).recipe()
-    network = read_network(file)
+    model = read_network(file)
     if rewrites:
-        network = rewritten(network, TRAINING)
+        model = rewritten(model, TRAINING)
     stats = figures(
-        network, rows=recipe.rows, window=window, optimizer=recipe.optimizer.kind, momentum=recipe.optimizer.momentum
+        model, rows=recipe.rows, window=window, optimizer=recipe.optimizer.kind, momentum=recipe.optimizer.momentum
     )
     if json:
-        print_json(as_json(network, stats, recipe, window))
+        print_json(as_json(model, stats, recipe, window))
     else:
-        print_figures(network, stats, recipe, window)
+        print_figures(model, stats, recipe, window)
 
 
 @app.command("types")

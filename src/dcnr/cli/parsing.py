@@ -20,7 +20,7 @@ from dcnr.model.recipe.recipe import OPTIMIZERS, Optimizer
 from dcnr.runtime.home.addresses import hide_argument, parse_listen
 
 if TYPE_CHECKING:
-    from dcnr.model.network import Network
+    from dcnr.model.model import Model
 
 
 def typed_invite(text: str) -> Invite:
@@ -79,7 +79,7 @@ def read_model(text: str) -> Definition | str:
     return load_network(Path(text)) if is_network_file(Path(text)) else text
 
 
-def read_network(file: Path) -> Network:
+def read_network(file: Path) -> Model:
     """Read and analyse a model file, without rewrites."""
     from dcnr.model.io.yaml_file import load_analysed
 

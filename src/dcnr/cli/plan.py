@@ -156,7 +156,7 @@ def plan(
     if infos and replace(recipe, lora=adapters).int8_base:
         candidates = tuple(usable(infos, source.written.id))
     planned = plan_training(source, measured, chosen, candidates, twins=redundancy > 1)
-    recipe, run, serving = planned.recipe, planned.problem.network, planned.inference_bytes
+    recipe, run, serving = planned.recipe, planned.problem.model, planned.inference_bytes
     more: dict[str, Any] = {"inference_bytes": serving, "mixed_speedup": planned.mixed_speedup or None}
     home = None if chosen.against_home_links else home_links_forecast(planned, from_scratch=source.release is None)
     more["home_links"] = home and asdict(home)

@@ -9,7 +9,7 @@ from dcnr.base.installation import FLOAT_TRAINING, torch_missing
 from dcnr.base.platform.machine_name import alias
 from dcnr.model.int8_base import why_no_int8_base
 from dcnr.model.lora import FLOAT32, INT8, LoRA
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import LORA_INT8, MIXED, PORTABLE, Recipe
 from dcnr.protocol.messages import NodeInfo
 from dcnr.protocol.session.light_pnodes import is_light
@@ -22,7 +22,7 @@ def check_own_pnodes(nodes: Iterable[NodeInfo]) -> None:
         raise torch_missing(FLOAT_TRAINING)
 
 
-def with_base_precision(recipe: Recipe, written: Network, nodes: Iterable[NodeInfo] = ()) -> tuple[LoRA | None, str]:
+def with_base_precision(recipe: Recipe, written: Model, nodes: Iterable[NodeInfo] = ()) -> tuple[LoRA | None, str]:
     """Returns the recipe's LoRA with a base precision, and a line that says which and why; '' = the user has chosen it, or there is no LoRA.
 
     ``nodes`` are the network's PNodes; without them, all are assumed to have the native kernels.

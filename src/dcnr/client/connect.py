@@ -16,7 +16,7 @@ from dcnr.client.chat_examples import examples_in
 from dcnr.client.evaluation.results import EvalOptions, EvalResult
 from dcnr.client.fitting import DataFitter, as_names, is_files, prepare, upload
 from dcnr.client.people import PeopleRequests
-from dcnr.client.ports import DataSource, Model, Progress, ReadOptions, Understood
+from dcnr.client.ports import DataSource, ModelLike, Progress, ReadOptions, Understood
 from dcnr.client.requests import PREFIX_LEAST, named
 from dcnr.client.run import AsyncRun
 from dcnr.client.train_options import TrainOptions
@@ -62,14 +62,14 @@ class AsyncClient(PeopleRequests):
 
     # --- creating ------------------------------------------------------------------------------------------
 
-    async def create_network(self, model: Model, precision: str = "") -> NetworkId:
+    async def create_network(self, model: ModelLike, precision: str = "") -> NetworkId:
         """Register a model if it does not exist, and return its id. Raises :class:`InvalidNetwork`.
 
         ``precision`` replaces the model's own, which makes it another model. It changes neither ``param_precision`` nor single nodes.
         """
         return (await self._register_model(model, precision))[0]
 
-    async def _register_model(self, model: Model, precision: str) -> tuple[NetworkId, Definition]:
+    async def _register_model(self, model: ModelLike, precision: str) -> tuple[NetworkId, Definition]:
         """Registers a model. Returns its id and its analyzed definition, which still knows which columns its file or code names."""
         definition: Definition
         match model:
@@ -385,7 +385,7 @@ class AsyncClient(PeopleRequests):
     # --- forward --------------------------------------------------------------------------------------------
 
     async def forward(
-        self, model: Model, inputs: Mapping[str, Any] | str | Path, columns: Wanted | None = None
+        self, model: ModelLike, inputs: Mapping[str, Any] | str | Path, columns: Wanted | None = None
     ) -> Outputs:
         """Compute every declared output of a model. Inputs and outputs map names to arrays [rows, ...].
 
@@ -408,7 +408,7 @@ class AsyncClient(PeopleRequests):
             raise UsageError("columns belong to files: give each array the name of its input", argument="columns")
         return await forward.run(self, target, forward.check(definition, inputs, self.limits))
 
-    async def _resolve_target(self, model: Model) -> tuple[str, Definition]:
+    async def _resolve_target(self, model: ModelLike) -> tuple[str, Definition]:
         """Returns the id of the session, release or model that ``model`` means, and its definition. A new model is registered."""
         if isinstance(model, str) and not await asyncio.to_thread(Path(model).is_file):
             sessions = await self.sessions()

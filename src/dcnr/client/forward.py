@@ -55,10 +55,10 @@ class ForwardInputs:
 
 def needed(definition: Definition) -> dict[str, InputSpec]:
     """Returns the model inputs that a forward pass needs: those on which outputs depend. Raises :class:`UsageError` without outputs."""
-    network = analyse(definition)
-    if not network.results:
+    model = analyse(definition)
+    if not model.results:
         raise UsageError(f"model {definition.name!r} has neither an output nor a cost: a forward pass needs one")
-    upstream = network.upstream(result.node_id for result in network.results)
+    upstream = model.upstream(result.node_id for result in model.results)
     return {entry.name: entry for entry in definition.inputs if entry.node_id in upstream}
 
 

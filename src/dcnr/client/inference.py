@@ -17,14 +17,14 @@ from dcnr.client.completion import Completion
 from dcnr.client.failover_queue import FailoverQueue
 from dcnr.client.replica_choice import ReplicaChooser
 from dcnr.client.replica_streams import ReplicaStreams
-from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
+from dcnr.client.replicas import InferenceRequests, ReplicaTracker, ServedModel
 from dcnr.compute.completions.outputs import TokenChunk
 from dcnr.compute.completions.request import CompletionParams
 from dcnr.errors import NotInThisVersion, Refused
 from dcnr.protocol import messages as m
 
 
-async def choose_generator(answers: Answers, *, tokens: int | None = None) -> Model | None:
+async def choose_generator(answers: Answers, *, tokens: int | None = None) -> ServedModel | None:
     """Decides how to generate text. Returns the served model to use KV-cached replicas, or ``None`` to use :func:`uncached_tokens`.
 
     Replicas are used for every model that supports a KV cache. A single request, which gives the least context that it needs as ``tokens``,
@@ -77,7 +77,7 @@ class Answers:
     async def close(self) -> None:
         await self._replicas.close()
 
-    async def model(self) -> Model:
+    async def model(self) -> ServedModel:
         """Returns the model version that is served now.
 
         Raises :class:`UnknownName`, :class:`NotInThisVersion` if the model cannot use a KV cache, and :class:`Unavailable` if no

@@ -66,8 +66,8 @@ async def like(client: Requests, name: str, reading: ReadOptions) -> ReadOptions
 
 def with_limit(reading: ReadOptions, definition: Definition) -> ReadOptions:
     """Returns ``reading`` with a model's length limits for chat examples. Raises :class:`InvalidNetwork` if its ``context`` is too long."""
-    network = sized(analyse(definition), reading.context)
-    return replace(reading, context=declared_length(network.definition), positions=positions(network))
+    model = sized(analyse(definition), reading.context)
+    return replace(reading, context=declared_length(model.definition), positions=positions(model))
 
 
 async def numbered(

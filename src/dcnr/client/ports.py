@@ -43,7 +43,7 @@ class HasDefinition(Protocol):
     def definition(self) -> Definition: ...
 
 
-Model = HasDefinition | Definition | str | Path
+ModelLike = HasDefinition | Definition | str | Path
 """A graph, a definition, a model file, or the name or id of a registered model."""
 
 

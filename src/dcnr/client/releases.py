@@ -21,7 +21,7 @@ from dcnr.errors import NotFound, ProtocolError, Refused, UnknownName, UsageErro
 from dcnr.ids import Sha256, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import Manifest, TokenizerRef, tokenizer_key
 from dcnr.model.recipe.release_metadata import BASE_ID, TOKENIZER_CONFIG
 from dcnr.model.rewrite import TRAINING, rewritten
@@ -77,8 +77,8 @@ class ReleaseRequests(Requests):
         name = name or str(pretrained.origin.get("gguf") or pretrained.origin.get("hub") or definition.name)
         if definition.name == name:  # A name must not mean both a release and a model.
             definition = replace(definition, name=f"{name}-model")
-        network = analyse(definition)
-        return await self._upload(pretrained, name, network, rewritten(network, TRAINING).rewrites, {}, on_progress)
+        model = analyse(definition)
+        return await self._upload(pretrained, name, model, rewritten(model, TRAINING).rewrites, {}, on_progress)
 
     async def _add_adapter(
         self, adapter: PretrainedAdapter, name: str, on_progress: Progress | None, base: str
@@ -95,23 +95,23 @@ class ReleaseRequests(Requests):
         definition, tokenizer = (await self.network(release.network))[1], await self._tokenizer_file(release.reads)
         lora, fitted = await asyncio.to_thread(adapter.fitted, release, definition, tokenizer)
         name = name or str(fitted.origin.get("hub") or fitted.origin["folder"])
-        network = analyse(definition)
-        run = rewritten(network, (*release.rewrites, lora))
-        return await self._upload(fitted, name, network, run.rewrites, release.weights, on_progress)
+        model = analyse(definition)
+        run = rewritten(model, (*release.rewrites, lora))
+        return await self._upload(fitted, name, model, run.rewrites, release.weights, on_progress)
 
     async def _upload(
         self,
         pretrained: Pretrained,
         name: str,
-        network: Network,
+        model: Model,
         rewrites: tuple[str, ...],
         stored: Mapping[VNodeId, WeightsObject],
         on_progress: Progress | None,
     ) -> ReleaseInfo:
         """Creates a release from the weights of ``pretrained`` and those that are ``stored`` already."""
         check_release_name(name)
-        await self.expect(m.CreateNetwork(definition=canonical_json(network.definition)), m.NetworkCreated)
-        prepare = m.PrepareRelease(name=name, network=network.id)
+        await self.expect(m.CreateNetwork(definition=canonical_json(model.definition)), m.NetworkCreated)
+        prepare = m.PrepareRelease(name=name, network=model.id)
         await self.expect(prepare, m.ReleasePrepared)  # Before anything is read.
         known = await self.named_release(name)
         there = known.release if known is not None and known.release.name == name else None
@@ -152,8 +152,8 @@ class ReleaseRequests(Requests):
                 return known  # Version 0.2.0 has imported the same model.
         release = Release(
             name=name,
-            network=network.id,
-            network_name=network.definition.name,
+            network=model.id,
+            network_name=model.definition.name,
             weights=weights,
             rewrites=rewrites,
             tokenizer=tokenizer,

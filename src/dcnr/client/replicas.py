@@ -18,7 +18,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.model.inference_memory import max_context, memory
 from dcnr.model.kv_cache_support import precision_for, why_no_kv_cache
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.positions import declared_length
 from dcnr.protocol import messages as m
 from dcnr.protocol.session.release import Release
@@ -48,7 +48,7 @@ class InferenceRequests(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Model:
+class ServedModel:
     """A client's description of the model version that replicas serve. It changes with a newly promoted release or a newer checkpoint."""
 
     name: str
@@ -67,11 +67,11 @@ class Model:
     step: int
 
 
-def _same_weights(first: Model | None, second: Model | None) -> bool:
+def _same_weights(first: ServedModel | None, second: ServedModel | None) -> bool:
     return first is not None and second is not None and first == replace(second, context=first.context)
 
 
-def analysed(definition: Definition) -> Network | Definition:
+def analysed(definition: Definition) -> Model | Definition:
     """Analyzes a served model, unless this client lacks one of its node types: only PNodes and orchestrators need them."""
     try:
         return analyse(definition)
@@ -79,13 +79,13 @@ def analysed(definition: Definition) -> Network | Definition:
         return definition
 
 
-def expected_context(network: Network | Definition, precision: str, nodes: Sequence[m.NodeInfo], limits: Limits) -> int:
+def expected_context(model: Model | Definition, precision: str, nodes: Sequence[m.NodeInfo], limits: Limits) -> int:
     """The context length with which the trusted PNode with most free memory would serve a model; if none can, the least of a replica."""
-    if isinstance(network, Definition):
-        return declared_length(network)
-    if why_no_kv_cache(network):
-        return declared_length(network.definition)
-    needs = memory(network, precision_for(network, precision), limits)
+    if isinstance(model, Definition):
+        return declared_length(model)
+    if why_no_kv_cache(model):
+        return declared_length(model.definition)
+    needs = memory(model, precision_for(model, precision), limits)
     lengths = [
         needs.context(free)
         for node in nodes
@@ -164,7 +164,7 @@ class ReplicaTracker:
         )
         self._avoided: dict[PeerId, _Report] = {}
         """The PNodes that a new subscription reports as not responding, each with the loop time until which it does."""
-        self._model: Model | None = None
+        self._model: ServedModel | None = None
         self._error: DCNRError | None = None
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -212,7 +212,7 @@ class ReplicaTracker:
         """The longest context of the ready and loading replicas, in tokens; 0 = none is known."""
         return max((replica.context for replica in (*self.ready, *self.loading)), default=0)
 
-    async def model(self) -> Model:
+    async def model(self) -> ServedModel:
         """Waits for the served model version. Raises the orchestrator's refusal, or :class:`Unavailable` after ``client_patience_s``."""
         end = asyncio.get_running_loop().time() + self._client.limits.client_patience_s
         while self._model is None:
@@ -370,7 +370,7 @@ class ReplicaTracker:
         self.updated_at, known = asyncio.get_running_loop().time(), self._progress()
         before_model = self._model
         if update.definition:  # The definition is only sent when the weights change, and to a new subscription.
-            self._model = Model(
+            self._model = ServedModel(
                 name=update.target,
                 network=update.network,
                 definition=from_canonical_json(update.definition),
@@ -386,8 +386,8 @@ class ReplicaTracker:
         before, self.loading = self.loading, tuple(replica for replica in replicas if replica.state == "loading")
         if self._model is not None:
             if not (context := self.context):
-                network = analysed(self._model.definition)
-                context = max_context(network) if isinstance(network, Network) else update.context
+                model = analysed(self._model.definition)
+                context = max_context(model) if isinstance(model, Model) else update.context
             self._model = replace(self._model, context=context)
         self.reason, self.unaudited = update.reason, update.unaudited
         if self.queued and not update.queued:  # The wait for a turn does not count towards a request's timeout.

@@ -14,7 +14,7 @@ from dcnr.model.recipe.hyperparameters import (
 from dcnr.model.recipe.options import DATA, MODEL, option, options_of
 
 if TYPE_CHECKING:
-    from dcnr.client.ports import DataSource, Model, Progress
+    from dcnr.client.ports import DataSource, ModelLike, Progress
     from dcnr.model.recipe.columns import Wanted
 
 
@@ -36,7 +36,7 @@ class TrainOptions(Hyperparameters):
 
     The following are also flags of ``dcnr train``, with dashes for underscores:"""
 
-    model: Model = field(kw_only=False)
+    model: ModelLike = field(kw_only=False)
     data: DataSource = field(kw_only=False)
     name: str = option("", "", "A name for the session, usable as its id.")
     tokenizer: str | None = option(

@@ -7,17 +7,17 @@ from collections.abc import Iterator, Mapping
 from dcnr.errors import InvalidData
 from dcnr.model.graph import Definition
 from dcnr.model.metrics import classes
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.columns import Pairs, applied
 from dcnr.model.recipe.dataset import Manifest, shard_key
 from dcnr.model.types import CATALOGUE
 
 
-def check_values(network: Network, columns: Pairs, manifest: Manifest, objects: Mapping[str, bytes]) -> None:
-    """Check the columns of a table that ``network`` reads as tokens or as classes; ``objects`` has its shards. Raises :class:`InvalidData`
+def check_values(model: Model, columns: Pairs, manifest: Manifest, objects: Mapping[str, bytes]) -> None:
+    """Check the columns of a table that ``model`` reads as tokens or as classes; ``objects`` has its shards. Raises :class:`InvalidData`
     for the first column with a number that the model does not have."""
-    definition = applied(network.definition, columns)
-    for what, kind, column, count, ignored in (*_tokens(network, definition), *_classes(network, definition)):
+    definition = applied(model.definition, columns)
+    for what, kind, column, count, ignored in (*_tokens(model, definition), *_classes(model, definition)):
         bounds = _range(manifest, column, ignored, objects)
         if bounds is None or (bounds[0] >= 0 and bounds[1] < count):
             continue
@@ -37,19 +37,19 @@ _Limit = tuple[str, str, str, int, int | None]
 """The range check for one column: its reader, ``tokens`` or ``classes``, the column, how many the model has, and the ignored value."""
 
 
-def _tokens(network: Network, definition: Definition) -> Iterator[_Limit]:
+def _tokens(model: Model, definition: Definition) -> Iterator[_Limit]:
     for entry in definition.inputs:
-        count = network.vnodes[entry.node_id].settings.get("vocab_size")
+        count = model.vnodes[entry.node_id].settings.get("vocab_size")
         if entry.dtype == "int64" and isinstance(count, int):
             yield f"input {entry.name!r}", "tokens", entry.column, count, None
 
 
-def _classes(network: Network, definition: Definition) -> Iterator[_Limit]:
-    for cost, target in zip(definition.costs, network.cost_targets(), strict=True):
-        info = network.vnodes[cost.node_id]
+def _classes(model: Model, definition: Definition) -> Iterator[_Limit]:
+    for cost, target in zip(definition.costs, model.cost_targets(), strict=True):
+        info = model.vnodes[cost.node_id]
         ignored = CATALOGUE[info.node.type].ignored(info.settings)
         if target.dtype == "int64" and ignored is not None:
-            yield f"cost {cost.name!r}", "classes", cost.target, classes(network, cost), ignored
+            yield f"cost {cost.name!r}", "classes", cost.target, classes(model, cost), ignored
 
 
 def _range(

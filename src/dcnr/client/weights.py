@@ -11,7 +11,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.rewrite import as_nodes, rewritten
 from dcnr.model.state_format import HEADER_BYTES_MOST, weights_only
 from dcnr.model.tensor_types import is_quantized
@@ -54,7 +54,7 @@ class AsyncWeights:
     load_provenance: Callable[[], Awaitable[dict[str, Any]]] | None = field(default=None, repr=False)
     base: Release | None = None
     """The release to which the LoRA adapter of these weights applies; ``None`` = they have none."""
-    _trained: Network = field(init=False, repr=False)
+    _trained: Model = field(init=False, repr=False)
     _holders: dict[VNodeId, VNodeId] = field(init=False, repr=False)
     """Maps each node of the model file to the VNode of the rewritten model that has its weights."""
     _newest: tuple[VNodeId, dict[VNodeId, dict[str, Array]]] = field(default=(VNodeId(""), {}), init=False, repr=False)

@@ -26,7 +26,7 @@ from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.columns import applied, choose, reading
 from dcnr.model.recipe.conversion import ROUNDING_REMEDY, exactly
 from dcnr.model.recipe.dataset import Column, listed
@@ -101,10 +101,10 @@ class Trainer:
         :class:`UsageError` for a model without cost or a delay that is not supported."""
         recipe.check_delay()
         names = dict.fromkeys((*rewrites, *recipe.rewrites))
-        self.network = reading(rewritten(network_of(model), names), recipe.columns)
-        if not self.network.definition.costs:
-            raise UsageError(f"model {self.network.definition.name!r} has no cost, which training needs")
-        if not self.network.int8_base:
+        self.model = reading(rewritten(network_of(model), names), recipe.columns)
+        if not self.model.definition.costs:
+            raise UsageError(f"model {self.model.definition.name!r} has no cost, which training needs")
+        if not self.model.int8_base:
             require_torch(FLOAT_TRAINING)
         self.recipe = recipe
         self.steps_done = 0
@@ -113,7 +113,7 @@ class Trainer:
         self._rows: RowSource = self._array_rows(data) if isinstance(data, Mapping) else data
         if self._rows.total < recipe.batch_size:
             raise InvalidData(f"found {self._rows.total} rows, expected at least a batch of {recipe.batch_size}")
-        self._whole = WholeModel(self.network, recipe, placement, engines or int8_engines(1))
+        self._whole = WholeModel(self.model, recipe, placement, engines or int8_engines(1))
 
     @cached_property
     def _states(self) -> dict[VNodeId, VNodeState]:
@@ -122,7 +122,7 @@ class Trainer:
 
     def _loaded(self, objects: Mapping[VNodeId, bytes], *, begin: bool) -> dict[VNodeId, VNodeState]:
         return {
-            vnode: load_state(self.network, self.recipe, vnode, objects.get(vnode), self._whole.engines, begin=begin)
+            vnode: load_state(self.model, self.recipe, vnode, objects.get(vnode), self._whole.engines, begin=begin)
             for vnode in self._whole.holders
         }
 
@@ -180,9 +180,9 @@ class Trainer:
             for vnode, state in self._states.items()
             for name, tensor in state.parameters.items()
         }
-        if self.network.int8_base:
+        if self.model.int8_base:
             return run
-        return as_written(self.network, run, lambda tensor, first, last: tensor[first:last])
+        return as_written(self.model, run, lambda tensor, first, last: tensor[first:last])
 
     def state_objects(self) -> dict[VNodeId, bytes]:
         """State objects of the current step, as a session writes them: one per VNode with parameters, except frozen ones."""
@@ -191,7 +191,7 @@ class Trainer:
     def load_weights(self, objects: Mapping[VNodeId, bytes]) -> None:
         """Start with the weights of a release's or another session's objects, and a new optimizer state. Missing LoRA adapters follow
         from the seed. Raises :class:`UsageError` if another is missing, and :class:`~dcnr.errors.ComputeError` for one of another model."""
-        self._expect({*objects, *self.network.adapter_vnodes})
+        self._expect({*objects, *self.model.adapter_vnodes})
         self._states = self._loaded(objects, begin=True)
         self.steps_done = 0
 
@@ -208,12 +208,12 @@ class Trainer:
 
     @property
     def _weights(self) -> tuple[float, ...]:
-        return tuple(cost.weight for cost in self.network.definition.costs)
+        return tuple(cost.weight for cost in self.model.definition.costs)
 
     def _array_rows(self, columns: Mapping[str, np.ndarray[Any, Any]]) -> ArrayRows:
         """Chooses and converts columns as a session would, and returns them under the names that the model asks for."""
         taken = {name: column_array(name, values) for name, values in columns.items()}
-        definition = self.network.definition
+        definition = self.model.definition
         # The columns that a stored model's file names are unknown. Sessions of the first version then read the first one.
         unknown = [i.name for i in definition.inputs if i.column_given is None and i.column == i.name not in taken]
         found_columns = [
@@ -227,7 +227,7 @@ class Trainer:
             wanted=dict.fromkeys(unknown, next(iter(taken), "")),
             convertible=True,
         )
-        for name, column in conversions(self.network, found_columns, choice.columns).items():
+        for name, column in conversions(self.model, found_columns, choice.columns).items():
             made = exactly(f"column {name!r}", taken[name], np.dtype(column.dtype), ROUNDING_REMEDY)
             taken[name] = made.reshape(len(made), *column.shape)
         for remark in choice.remarks:
@@ -239,7 +239,7 @@ class Trainer:
 
     def _take(self, source: RowSource, rows: Sequence[int]) -> dict[str, Tensor]:
         arrays = {name: source.take(name, rows) for name in self._whole.columns}
-        if self.network.int8_base:
+        if self.model.int8_base:
             return arrays
         from dcnr.compute.training.backend import from_array
 
@@ -247,18 +247,18 @@ class Trainer:
 
     def _measured(self, metrics: dict[str, float], activations: Mapping[str, Sequence[float]]) -> dict[str, float]:
         """Returns the step's finite metrics in the model's order. ``activations``: for each RMS metric, its sums of squares by microbatch."""
-        for metric in self.network.definition.metrics:
+        for metric in self.model.definition.metrics:
             if metric.type == "activation_rms":
-                elements = self.network.vnodes[metric.node_id].outputs[metric.slot_id].elements
+                elements = self.model.vnodes[metric.node_id].outputs[metric.slot_id].elements
                 metrics[metric.name] = root_mean_square(activations[metric.name], elements * self.recipe.batch_size)
-        values = ((m.name, metrics.get(m.name, math.nan)) for m in self.network.definition.metrics)
+        values = ((m.name, metrics.get(m.name, math.nan)) for m in self.model.definition.metrics)
         return {name: value for name, value in values if math.isfinite(value)}
 
     def _valid(self, batch: Sequence[Mapping[str, Tensor]]) -> tuple[int, ...]:
         """Returns the number of targets of each cost that count in the loss, over the complete step."""
         counts = []
-        for cost in self.network.definition.costs:
-            info = self.network.vnodes[cost.node_id]
+        for cost in self.model.definition.costs:
+            info = self.model.vnodes[cost.node_id]
             counts.append(sum(valid_targets(info.node.type, info.settings, columns[cost.target]) for columns in batch))
         return tuple(counts)
 
@@ -278,9 +278,9 @@ class Trainer:
             gradients.multiply()
 
 
-def network_of(model: Any) -> Network:
+def network_of(model: Any) -> Model:
     """Returns the analyzed model of a definition or a graph; an analyzed one is returned as it is."""
-    if isinstance(model, Network):
+    if isinstance(model, Model):
         return model
     definition = model if isinstance(model, Definition) else model.definition()
     return analyse(definition)

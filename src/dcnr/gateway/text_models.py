@@ -11,7 +11,7 @@ from typing import Self
 
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
-from dcnr.client.replicas import Model, ReplicaTracker, analysed, expected_context
+from dcnr.client.replicas import ReplicaTracker, ServedModel, analysed, expected_context
 from dcnr.client.route_probes import probe_routes
 from dcnr.community.trust.readers import TRUSTED_DATA, Audience, Privacy
 from dcnr.compute.completions.outputs import TokenChunk
@@ -34,7 +34,7 @@ from dcnr.gateway.answers.ports import ServingState
 from dcnr.gateway.ports import Listed
 from dcnr.ids import NetworkId
 from dcnr.model.graph import Definition
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import tokenizer_key
 from dcnr.model.requests import CONSTRAINTS, LENGTH, STOP
 from dcnr.model.weight_formats import DEFAULT_FORMAT
@@ -50,7 +50,7 @@ class CachedGenerator:
     """Generates tokens for the gateway on a model's replicas, which use a KV cache."""
 
     answers: Answers
-    model: Model
+    model: ServedModel
 
     async def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
         # Another release may have been promoted while the prompt was made, with another tokenizer or template.
@@ -63,7 +63,7 @@ class CachedGenerator:
                 yield chunk
 
 
-def _text_format(model: Model) -> tuple[object, ...]:
+def _text_format(model: ServedModel) -> tuple[object, ...]:
     """The parts of a model version on which a request's prompt and end tokens depend."""
     release = model.release
     return model.tokenizer, *(("", {}) if release is None else (release.chat_template, release.generation))
@@ -169,7 +169,7 @@ class TextModels:
         self._tokenizers: dict[str, Tokenizer] = {}
         self._loading_tokenizer = asyncio.Lock()
         """Loading takes some 200 MB, which simultaneous first requests must not multiply."""
-        self._networks: dict[NetworkId, Network | Definition] = {}
+        self._networks: dict[NetworkId, Model | Definition] = {}
         self._checked: set[str] = set()
         """Names of the releases that were checked for an outdated import, so that each is warned about only once."""
         self._kept = ExitStack()

@@ -14,24 +14,24 @@ from dcnr.model.catalogue.lora import ADAPTER, Adapter, adapter_config
 from dcnr.model.declarations import AdapterPart, LoRASite
 from dcnr.model.graph import Edge, Node
 from dcnr.model.lora import SUFFIX, LoRA
-from dcnr.model.network import Network, VNodeInfo, required_group
+from dcnr.model.model import Model, VNodeInfo, required_group
 from dcnr.model.types import CATALOGUE
 
 _INHERITED = ("precision", "param_precision", "activation_precision")
 """Config keys that an adapter takes from its layer."""
 
 
-def with_adapters(network: Network, lora: LoRA) -> Network:
+def with_adapters(model: Model, lora: LoRA) -> Model:
     """Returns the model with adapters, under the same id. Raises :class:`InvalidNetwork` if a target matches no layer."""
-    given = network.definition
+    given = model.definition
     nodes: list[Node] = []
     edges, inputs = list(given.edges), list(given.inputs)
     adapters: dict[VNodeId, Adapter] = {}
-    present, heads = present_targets(network), _output_heads(network)
+    present, heads = present_targets(model), _output_heads(model)
     for node in given.nodes:
-        info = network.vnodes[node.id]
+        info = model.vnodes[node.id]
         config = {**node.config, "trainable": False} if info.parameters else dict(node.config)
-        possible = () if node.id in heads else _targets(network, info)
+        possible = () if node.id in heads else _targets(model, info)
         if chosen := [part for part in possible if lora.adapts(part.target)]:
             id = VNodeId(f"{node.id}{SUFFIX}")
             adapters[node.id] = Adapter(vnode=id, scale=lora.scale, parts=tuple(chosen))
@@ -60,39 +60,39 @@ def with_adapters(network: Network, lora: LoRA) -> Network:
         raise InvalidNetwork([f"LoRA cannot train model {given.name!r}: none of the adapted layers leads to a loss"])
     return replace(
         adapted,
-        id=network.id,
-        rewrites=(*network.rewrites, lora.rewrite),
-        heads=network.heads,
+        id=model.id,
+        rewrites=(*model.rewrites, lora.rewrite),
+        heads=model.heads,
         lora=lora,
         adapters=adapters,
-        frozen=frozenset(vnode for vnode, info in network.vnodes.items() if info.parameters),
+        frozen=frozenset(vnode for vnode, info in model.vnodes.items() if info.parameters),
     )
 
 
-def present_targets(network: Network) -> set[str]:
+def present_targets(model: Model) -> set[str]:
     """Returns the names of the LoRA targets that a model has."""
-    layers = network.vnodes.keys() - _output_heads(network)
-    return {part.target for vnode in layers for part in _targets(network, network.vnodes[vnode])}
+    layers = model.vnodes.keys() - _output_heads(model)
+    return {part.target for vnode in layers for part in _targets(model, model.vnodes[vnode])}
 
 
-def _output_heads(network: Network) -> set[VNodeId]:
+def _output_heads(model: Model) -> set[VNodeId]:
     """Returns the nodes that directly feed a loss or an output, and those that share their weight with another node."""
-    definition = network.definition
+    definition = model.definition
     # A head that is fused with its loss is no node any more, and what feeds it is no head.
-    costs = {cost.node_id for cost in definition.costs if network.vnodes[cost.node_id].tied_to is None}
+    costs = {cost.node_id for cost in definition.costs if model.vnodes[cost.node_id].tied_to is None}
     return {
         *(edge.source for edge in definition.edges if edge.target in costs),
         *(output.node_id for output in definition.outputs),
-        *(vnode for tied in network.tie_classes() for vnode in tied),
+        *(vnode for tied in model.tie_classes() for vnode in tied),
     }
 
 
-def _targets(network: Network, info: VNodeInfo) -> tuple[AdapterPart, ...]:
+def _targets(model: Model, info: VNodeInfo) -> tuple[AdapterPart, ...]:
     """Returns the matrices of a node that LoRA can adapt, as its type declares them."""
-    kind, edges = CATALOGUE[info.node.type], network.definition.edges
+    kind, edges = CATALOGUE[info.node.type], model.definition.edges
     if kind.package:
         return ()
-    readers = {(network.vnodes[edges[at].target].node.type, edges[at].target_slot) for at in info.out_edges[0]}
+    readers = {(model.vnodes[edges[at].target].node.type, edges[at].target_slot) for at in info.out_edges[0]}
     site = LoRASite(
         id=info.node.id,
         shapes={spec.name: spec.shape for spec in info.parameters if len(spec.shape) == 2},

@@ -1,4 +1,4 @@
-"""Validates a model definition and derives the :class:`~dcnr.model.network.Network` from it, in O(n log n) of its nodes and edges.
+"""Validates a model definition and derives the :class:`~dcnr.model.model.Model` from it, in O(n log n) of its nodes and edges.
 
 The result is a pure function of the definition, including all that can affect the bits of weights: kernel groups and summation orders.
 """
@@ -15,12 +15,12 @@ from dcnr.ids import VNodeId
 from dcnr.model import kernel_groups
 from dcnr.model.checks import Validator
 from dcnr.model.graph import CostSpec, Definition, MetricSpec, network_id
-from dcnr.model.network import KernelGroup, Network, VNodeInfo, required_group
+from dcnr.model.model import KernelGroup, Model, VNodeInfo, required_group
 from dcnr.model.node_type import FLOATING, taken
 from dcnr.model.output_checks import check_ends
 
 
-def analyse(definition: Definition, *, with_adapters: bool = False) -> Network:
+def analyse(definition: Definition, *, with_adapters: bool = False) -> Model:
     """Validate and annotate a definition. Raises :class:`~dcnr.errors.InvalidNetwork` with all problems, each with node id and position.
 
     The result has the canonical definition (primary type names, typed config without defaults, explicit inputs), whose hash is its id.
@@ -70,7 +70,7 @@ def _piece_name(checks: Validator, position: int, required: Sequence[str | None]
     return f"VNode {checks.nodes[position].id!r}" if name is None else f"group {name!r}"
 
 
-def _annotate(checks: Validator, costs: tuple[CostSpec, ...], group: list[int], members: list[list[int]]) -> Network:
+def _annotate(checks: Validator, costs: tuple[CostSpec, ...], group: list[int], members: list[list[int]]) -> Model:
     order = [position for vnodes in members for position in vnodes]
     parameters = [checks.typed(position) for position in range(len(checks.nodes))]
     reaches = _reaches_cost(checks, order)
@@ -125,7 +125,7 @@ def _annotate(checks: Validator, costs: tuple[CostSpec, ...], group: list[int], 
             parameter_bytes=sum(p.bytes for p in parameters[position]),
             settings=settings,
         )
-    return Network(
+    return Model(
         id=network_id(definition),
         definition=definition,
         vnodes=vnodes,

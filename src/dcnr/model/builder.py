@@ -26,7 +26,7 @@ from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import ConfigValue, CostSpec, Definition, Edge, InputSpec, MetricSpec, Node, OutputSpec, Position
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.node_type import (
     DIMENSION_MOST,
     INPUT_DTYPES,
@@ -98,8 +98,8 @@ class Graph:
     @classmethod
     def from_definition(cls, definition: Definition) -> Graph:
         """Create a builder from an existing definition, to inspect or extend it. Raises :class:`~dcnr.errors.InvalidNetwork`."""
-        network = analyse(definition)
-        whole = network.definition
+        model = analyse(definition)
+        whole = model.definition
         graph = cls(whole.name, whole.precision, whole.param_precision)
         graph._nodes.extend(whole.nodes)
         graph._edges.extend(whole.edges)
@@ -109,7 +109,7 @@ class Graph:
         graph._metrics = whole.metrics
         for entry in whole.inputs:
             graph._declared[entry.name] = TensorSpec(shape=entry.shape, dtype=entry.dtype)
-        for info in network.vnodes.values():
+        for info in model.vnodes.values():
             graph._record(info.node.id, CATALOGUE[info.node.type], info.settings)
         return graph
 
@@ -134,7 +134,7 @@ class Graph:
 
     def summary(self) -> Summary:
         """Shapes, parameters and FLOPs per node; its ``str`` is a table."""
-        return Summary(network=analyse(self._raw()))
+        return Summary(model=analyse(self._raw()))
 
     @property
     def input_names(self) -> tuple[str, ...]:
@@ -321,26 +321,26 @@ class Graph:
 class Summary:
     """Summary of a model, which prints as a table of each node's shapes, parameters and FLOPs."""
 
-    network: Network
+    model: Model
 
     @property
     def parameters(self) -> int:
         """Number of parameters of the model; a tied weight counts once."""
-        return self.network.parameter_count
+        return self.model.parameter_count
 
     @property
     def trained(self) -> int:
         """Number of trainable parameters: without frozen nodes, and nodes that reach no loss."""
-        trained = self.network.gradient_uses
-        infos = (info for info in self.network.vnodes.values() if info.node.id in trained)
+        trained = self.model.gradient_uses
+        infos = (info for info in self.model.vnodes.values() if info.node.id in trained)
         return sum(p.elements for info in infos for p in info.parameters)
 
     def __str__(self) -> str:
         header = ("VNode", "type", "output shape", "parameters", "FLOPs/row", "group")
         rows: list[tuple[str, ...]] = [header]
         total_flops = 0
-        for vnode in self.network.order:
-            info = self.network.vnodes[vnode]
+        for vnode in self.model.order:
+            info = self.model.vnodes[vnode]
             total_flops += info.flops_per_row
             own = sum(p.elements for p in info.parameters)
             shown = f"{own:,}" if info.tied_to is None else f"{own:,} (+ {info.tied_to})"
@@ -356,12 +356,12 @@ class Summary:
             for row in rows
         ]
         rule = "-" * max(len(line) for line in lines)
-        definition, infos = self.network.definition, self.network.vnodes.values()
+        definition, infos = self.model.definition, self.model.vnodes.values()
         size = sum(info.parameter_bytes for info in infos)
-        groups = len(self.network.groups)
+        groups = len(self.model.groups)
         totals = (
             (definition.name, f"{len(infos)} VNodes, {groups} kernel groups, {definition.shown_precision}"),
-            ("parameters", self.network.shown_parameters()),
+            ("parameters", self.model.shown_parameters()),
             ("trained", f"{self.trained:,}"),
             ("size of parameters", f"{size / 1024:,.1f} KiB"),
             ("forward of one row", f"{total_flops:,} FLOPs"),

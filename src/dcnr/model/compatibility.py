@@ -19,7 +19,7 @@ from dcnr.model.catalogue.lora import ADAPTER
 from dcnr.model.declarations import BASE_KERNELS, WITH_BACKWARD
 from dcnr.model.graph import ConfigValue, json_bytes
 from dcnr.model.kv_cache_support import further_families
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.node_type import Key, NodeType, Settings
 from dcnr.model.released import RELEASED, RELEASED_TYPES
 from dcnr.model.types import CATALOGUE, COMMON_KEYS
@@ -82,13 +82,13 @@ def offered() -> tuple[str, ...]:
     return tuple(sorted({*common, *own, *trained, _TIED_NORM} - _RELEASED_KEYS))
 
 
-def needed(networks: Iterable[Network]) -> frozenset[str]:
+def needed(networks: Iterable[Model]) -> frozenset[str]:
     """Returns the node types, with this process's revisions, and the config keys that a PNode must support to run these models."""
     needs: set[str] = set()
-    for network in networks:
-        definition = network.definition
-        if network.int8_base:
-            needs.update(map(_training_capability, further_families(network.vnodes.values())))
+    for model in networks:
+        definition = model.definition
+        if model.int8_base:
+            needs.update(map(_training_capability, further_families(model.vnodes.values())))
         needs.add(_key_capability("*", "precision", definition.precision))
         needs.add(_key_capability("*", "param_precision", definition.param_precision or definition.precision))
         for node in definition.nodes:
@@ -163,7 +163,7 @@ def _covered(catalogue: str, installed: tuple[str, ...]) -> frozenset[str]:
     return frozenset()
 
 
-def recorded(networks: Iterable[Network]) -> tuple[str, tuple[str, ...]]:
+def recorded(networks: Iterable[Model]) -> tuple[str, tuple[str, ...]]:
     """Returns a new session's node type requirements for its record: a hash, and a list only if DCNR's first release cannot run the models.
 
     The hash covers the packages that the models use, or all if they use none, which is what PNodes of the first release announce.
@@ -174,7 +174,7 @@ def recorded(networks: Iterable[Network]) -> tuple[str, tuple[str, ...]]:
     return catalogue_digest(packages or None), tuple(sorted(needs)) if needs - own - _RELEASED_REVISIONS else ()
 
 
-def required(networks: Iterable[Network], catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
+def required(networks: Iterable[Model], catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
     """Returns the node types and config keys that a PNode must support for a session whose record has ``catalogue`` and ``node_types``.
 
     If the hash ``catalogue`` does not identify the packages of a model's custom types, the hash itself is required.
@@ -183,7 +183,7 @@ def required(networks: Iterable[Network], catalogue: str, node_types: Iterable[s
         return listed
     covered = _covered(catalogue, _packages())
     needs: set[str] = set()
-    for type_name in {node.type for network in networks for node in network.definition.nodes}:
+    for type_name in {node.type for model in networks for node in model.definition.nodes}:
         package = CATALOGUE[type_name].package
         if type_name in RELEASED_TYPES:
             needs.add(_type_capability(type_name, RELEASED[type_name]["revision"]))

@@ -7,7 +7,7 @@ from typing import Final
 
 from dcnr.base.limits import Limits
 from dcnr.model.inference_memory import InferenceMemory, kv_capacity, memory
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 
 GPU_STEP_TOKENS: Final = 512
 """Number of tokens that a GPU computes together."""
@@ -16,10 +16,10 @@ _KV_TOKENS_MOST: Final = 16384
 _LOGIT_BYTES: Final = 4
 
 
-def gpu_memory(network: Network, precision: str, limits: Limits) -> InferenceMemory:
+def gpu_memory(model: Model, precision: str, limits: Limits) -> InferenceMemory:
     """The memory with which a GPU serves a model in its serving form. The overhead of a serving process stands for that of the driver."""
-    on_cpu, result = memory(network, precision, limits), network.results[0]
-    vocabulary = network.vnodes[result.node_id].outputs[result.slot_id].shape[-1]
+    on_cpu, result = memory(model, precision, limits), model.results[0]
+    vocabulary = model.vnodes[result.node_id].outputs[result.slot_id].shape[-1]
     least = on_cpu.cache.bytes(kv_capacity(min(on_cpu.declared, limits.serving_positions_least)))
     return replace(
         on_cpu,

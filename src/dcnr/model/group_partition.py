@@ -14,7 +14,7 @@ from itertools import accumulate
 
 from dcnr.ids import VNodeId
 from dcnr.model.memory import unit_cost
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 
 VNodes = tuple[VNodeId, ...]
 _BISECTIONS = 10
@@ -32,15 +32,15 @@ class Capacity:
 
 
 def cut(
-    network: Network, rooms: Sequence[Capacity], need: Callable[[VNodes, int], int], *, balanced: bool = False
+    model: Model, rooms: Sequence[Capacity], need: Callable[[VNodes, int], int], *, balanced: bool = False
 ) -> list[VNodes] | None:
     """Splits a model into pipeline stages: returns each machine's VNodes, maybe none; ``None`` = the model does not fit.
 
     ``need`` maps (VNodes, threads) to bytes of memory. ``balanced``: equalize the machines' compute times, as far as their memory allows.
     """
-    units = network.placement_units()
-    members = [[vnode for group in unit for vnode in network.groups[group].vnodes] for unit in units]
-    work = [0, *accumulate(unit_cost(network, unit) + 1 for unit in units)]
+    units = model.placement_units()
+    members = [[vnode for group in unit for vnode in model.groups[group].vnodes] for unit in units]
+    work = [0, *accumulate(unit_cost(model, unit) + 1 for unit in units)]
     order = sorted(range(len(rooms)), key=lambda machine: -rooms[machine].memory_bytes)
 
     def vnodes(first: int, end: int) -> VNodes:

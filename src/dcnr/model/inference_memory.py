@@ -10,7 +10,7 @@ from dcnr.base.limits import LIMITS, Limits
 from dcnr.ids import VNodeId
 from dcnr.model.kv_cache_support import serving_bytes, state_bytes
 from dcnr.model.memory_budget import KV_CACHE_SHARE
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.positions import declared_length
 from dcnr.model.positions import positions as positions_of
 
@@ -47,8 +47,8 @@ class CacheCost:
         return bisect_right(range(1, size_bytes + 1), size_bytes, key=self.bytes)
 
 
-def cache_cost(network: Network, precision: str, vnodes: Collection[VNodeId] | None = None) -> CacheCost:
-    return CacheCost(*(state_bytes(network, precision, per, vnodes) for per in ("token", "sequence")))
+def cache_cost(model: Model, precision: str, vnodes: Collection[VNodeId] | None = None) -> CacheCost:
+    return CacheCost(*(state_bytes(model, precision, per, vnodes) for per in ("token", "sequence")))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,7 +85,7 @@ class InferenceMemory:
 
 
 def memory(
-    network: Network,
+    model: Model,
     precision: str,
     limits: Limits,
     vnodes: Collection[VNodeId] | None = None,
@@ -94,8 +94,8 @@ def memory(
 ) -> InferenceMemory:
     """Estimates the memory to serve ``vnodes`` (``None`` = all) of a rewritten model. ``positions``: the fixed KV cache size of a pipeline
     stage, in tokens. ``context``: the longest sequence; 0 = as the model allows."""
-    weights, cache = serving_bytes(network, precision, vnodes)[0], cache_cost(network, precision, vnodes)
-    declared, longest = declared_length(network.definition), context or max_context(network)
+    weights, cache = serving_bytes(model, precision, vnodes)[0], cache_cost(model, precision, vnodes)
+    declared, longest = declared_length(model.definition), context or max_context(model)
     if positions:
         least = most = positions
     else:
@@ -113,9 +113,9 @@ def memory(
     )
 
 
-def max_context(network: Network) -> int:
+def max_context(model: Model) -> int:
     """The longest sequence that a model is served with: its positions, or its declared input length if no node states any."""
-    return positions_of(network) or declared_length(network.definition)
+    return positions_of(model) or declared_length(model.definition)
 
 
 def kv_capacity(length: int) -> int:

@@ -11,7 +11,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.declarations import WITH_BACKWARD
 from dcnr.model.kv_cache_support import kernel_families, why_mixes_positions
 from dcnr.model.lora import INT8_BASE
-from dcnr.model.network import Network, VNodeInfo, required_group
+from dcnr.model.model import Model, VNodeInfo, required_group
 from dcnr.model.node_type import integer
 
 NO_KERNELS = "the native kernels cannot train on int8 weights"
@@ -27,23 +27,23 @@ _WIDEST_EXPERT: Final = 8192
 """Bound on ``dim`` and ``hidden_dim`` of experts, at which the quantized gradients of their backward pass take 2 MiB of scratch memory."""
 
 
-def why_no_int8_base(network: Network) -> str:
+def why_no_int8_base(model: Model) -> str:
     """Returns why the native kernels cannot train a model, as written or rewritten; '' = they can."""
-    definition = network.definition
+    definition = model.definition
     if len(definition.costs) != 1:
         return f"the model has {len(definition.costs)} losses, and the kernels compute one"
-    loss = network.vnodes[definition.costs[0].node_id]
+    loss = model.vnodes[definition.costs[0].node_id]
     if loss.node.type != FUSED_HEAD and loss.settings.get("cost_function") != "ce_logits":
         return f"the loss {loss.node.id!r} is not a cross entropy of logits"
-    (target,) = network.cost_targets()
+    (target,) = model.cost_targets()
     inputs = {(entry.name, entry.dtype, entry.shape) for entry in definition.inputs}
     if len(target.shape) != 1 or inputs != {(definition.inputs[0].name, "int64", target.shape)}:
         return "the model does not predict a sequence of tokens from one"
-    needed, others = network.upstream([loss.node.id]), {loss.node.id, *network.adapter_vnodes}
-    for vnode in network.order:
+    needed, others = model.upstream([loss.node.id]), {loss.node.id, *model.adapter_vnodes}
+    for vnode in model.order:
         if vnode not in needed:
             return f"VNode {vnode!r} does not lead to the loss"
-        if vnode not in others and (reason := _why_no_backward(network.vnodes[vnode])):
+        if vnode not in others and (reason := _why_no_backward(model.vnodes[vnode])):
             return f"VNode {vnode!r} {reason}"
     return ""
 
@@ -64,32 +64,32 @@ def _why_no_backward(info: VNodeInfo) -> str:
     return why_mixes_positions(info)
 
 
-def output_head(network: Network) -> VNodeInfo | None:
+def output_head(model: Model) -> VNodeInfo | None:
     """Returns the linear layer whose logits only the loss reads, unless it is fused with the loss already, or a metric measures it."""
-    loss = network.vnodes[network.definition.costs[0].node_id]
+    loss = model.vnodes[model.definition.costs[0].node_id]
     if loss.node.type == FUSED_HEAD or (edge := loss.in_edges[0]) is None:
         return None
-    head = network.vnodes[network.definition.edges[edge].source]
-    alone = head.out_edges == ((edge,),) and head.node.id not in network.metrics
+    head = model.vnodes[model.definition.edges[edge].source]
+    alone = head.out_edges == ((edge,),) and head.node.id not in model.metrics
     return head if head.node.type == "linear" and alone else None
 
 
-def with_head_beside_loss(network: Network) -> Network:
+def with_head_beside_loss(model: Model) -> Model:
     """Returns the model with its output head and its loss in one kernel group, so that logits can be computed a chunk at a time.
 
     Raises :class:`InvalidNetwork` if the native kernels cannot train the model.
     """
-    given = network.definition
-    if reason := why_no_int8_base(network):
+    given = model.definition
+    if reason := why_no_int8_base(model):
         raise InvalidNetwork([f"base_precision: model {given.name!r} needs float32, because {reason}"])
-    if (head := output_head(network)) is None:
-        return network
+    if (head := output_head(model)) is None:
+        return model
     group = {"colocate_group": required_group(head.settings) or head.node.id, "colocate_policy": "required"}
     joined = head.node.id, given.costs[0].node_id
     nodes = tuple(replace(node, config={**node.config, **group}) if node.id in joined else node for node in given.nodes)
-    return replace(analyse(replace(given, nodes=nodes)), id=network.id, rewrites=network.rewrites, heads=network.heads)
+    return replace(analyse(replace(given, nodes=nodes)), id=model.id, rewrites=model.rewrites, heads=model.heads)
 
 
-def on_int8_base(adapted: Network) -> Network:
+def on_int8_base(adapted: Model) -> Model:
     """Marks a model with adapters as one that the native kernels compute."""
     return replace(adapted, int8_base=True, rewrites=(*adapted.rewrites, INT8_BASE))

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from dcnr.ids import VNodeId
 from dcnr.model.int8_base import output_head
 from dcnr.model.kv_cache_support import state_of
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.positions import declared_length
 
 CHUNK_TOKENS: Final = 192
@@ -35,15 +35,15 @@ class Block(NamedTuple):
         return [info.node.id for info in (*self.whole, *self.chunked)]
 
 
-def blocks_of(network: Network, vnodes: Iterable[VNodeId]) -> list[Block]:
+def blocks_of(model: Model, vnodes: Iterable[VNodeId]) -> list[Block]:
     """Returns the blocks of ``vnodes``, which are in the order of computation, without the output head and the loss."""
-    head, loss = output_head(network), network.definition.costs[0].node_id
-    infos = (network.vnodes[vnode] for vnode in vnodes if vnode != loss and network.vnodes[vnode] is not head)
-    is_long = declared_length(network.definition) > _SHORT_TOKENS
+    head, loss = output_head(model), model.definition.costs[0].node_id
+    infos = (model.vnodes[vnode] for vnode in vnodes if vnode != loss and model.vnodes[vnode] is not head)
+    is_long = declared_length(model.definition) > _SHORT_TOKENS
     blocks: list[Block] = []
     for _, members in itertools.groupby(infos, lambda info: info.group):
         group = list(members)
-        if not (is_long and _is_feed_forward(network, group)):
+        if not (is_long and _is_feed_forward(model, group)):
             blocks.append(Block(group))
         elif blocks and not blocks[-1].chunked and border_edges(blocks[-1].whole)[1] == border_edges(group)[0]:
             blocks[-1] = Block(blocks[-1].whole, group)
@@ -52,10 +52,10 @@ def blocks_of(network: Network, vnodes: Iterable[VNodeId]) -> list[Block]:
     return blocks
 
 
-def _is_feed_forward(network: Network, group: Sequence[VNodeInfo]) -> bool:
+def _is_feed_forward(model: Model, group: Sequence[VNodeInfo]) -> bool:
     """Whether a kernel group has a hidden layer, and computes each token by itself."""
     for info in group:
-        if state_of(info) or info.node.type in _NOT_IN_CHUNKS or info.node.id in network.metrics:
+        if state_of(info) or info.node.type in _NOT_IN_CHUNKS or info.node.id in model.metrics:
             return False
     return sum(info.node.type == "linear" for info in group) > 1
 
@@ -67,11 +67,11 @@ def border_edges(group: Sequence[VNodeInfo]) -> tuple[list[int], list[int]]:
     return sorted(read - written), sorted(written - read)
 
 
-def trained_bytes(network: Network, vnodes: Iterable[VNodeId]) -> int:
+def trained_bytes(model: Model, vnodes: Iterable[VNodeId]) -> int:
     """Returns the size of the LoRA matrices among ``vnodes``."""
-    return sum(network.vnodes[vnode].parameter_bytes for vnode in vnodes if vnode not in network.frozen)
+    return sum(model.vnodes[vnode].parameter_bytes for vnode in vnodes if vnode not in model.frozen)
 
 
-def has_large_adapter(network: Network) -> bool:
+def has_large_adapter(model: Model) -> bool:
     """Whether the kernels have copies of the LoRA matrices of only one block at a time."""
-    return trained_bytes(network, network.adapter_vnodes) > _SMALL_ADAPTER_BYTES
+    return trained_bytes(model, model.adapter_vnodes) > _SMALL_ADAPTER_BYTES

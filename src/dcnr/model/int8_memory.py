@@ -11,7 +11,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.int8_blocks import CHUNK_TOKENS, LOGITS_ROWS, Block, blocks_of, has_large_adapter, trained_bytes
 from dcnr.model.kv_cache_support import precision_for, serving_bytes
 from dcnr.model.lora import INT8
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.positions import declared_length
 from dcnr.model.types import CATALOGUE
 
@@ -24,50 +24,50 @@ _PASSED_TENSORS: Final = 2
 """Tensors between blocks that exist at a time besides the checkpoints: one that is read, and one that is written."""
 
 
-def packed_bytes(network: Network, vnodes: Iterable[VNodeId] | None = None) -> int:
+def packed_bytes(model: Model, vnodes: Iterable[VNodeId] | None = None) -> int:
     """Returns the size of the packed frozen weights of ``vnodes`` (``None`` = all), which processes share; 0 without an int8 base."""
-    if not network.int8_base:
+    if not model.int8_base:
         return 0
     return serving_bytes(
-        network, precision_for(network, INT8), network.frozen if vnodes is None else network.frozen.intersection(vnodes)
+        model, precision_for(model, INT8), model.frozen if vnodes is None else model.frozen.intersection(vnodes)
     )[0]
 
 
-def bank_bytes(network: Network, vnodes: Collection[VNodeId]) -> int:
+def bank_bytes(model: Model, vnodes: Collection[VNodeId]) -> int:
     """Returns the size of the LoRA matrices of ``vnodes`` of which the kernels have copies at one time."""
-    if not has_large_adapter(network):
-        return trained_bytes(network, vnodes)
-    return max((trained_bytes(network, block.vnodes) for block in _blocks(network, vnodes)), default=0)
+    if not has_large_adapter(model):
+        return trained_bytes(model, vnodes)
+    return max((trained_bytes(model, block.vnodes) for block in _blocks(model, vnodes)), default=0)
 
 
-def checkpoint_bytes(network: Network, vnodes: Collection[VNodeId]) -> int:
+def checkpoint_bytes(model: Model, vnodes: Collection[VNodeId]) -> int:
     """Returns the bytes per example of the tensors between the blocks of ``vnodes``, which activation checkpointing keeps."""
-    recomputed = {block.whole[0].group for block in _blocks(network, vnodes) if block.whole and block.chunked}
+    recomputed = {block.whole[0].group for block in _blocks(model, vnodes) if block.whole and block.chunked}
     crossing = {
         (edge.source, edge.source_slot)
         for vnode in vnodes
-        for edge in (network.definition.edges[index] for index in network.vnodes[vnode].in_edges if index is not None)
-        if edge.source in vnodes and network.vnodes[edge.source].group != network.vnodes[vnode].group
+        for edge in (model.definition.edges[index] for index in model.vnodes[vnode].in_edges if index is not None)
+        if edge.source in vnodes and model.vnodes[edge.source].group != model.vnodes[vnode].group
     }
-    sources = ((network.vnodes[vnode], slot) for vnode, slot in crossing)
+    sources = ((model.vnodes[vnode], slot) for vnode, slot in crossing)
     return sum(info.outputs[slot].bytes for info, slot in sources if info.group not in recomputed)
 
 
-def recomputed_bytes(network: Network, vnodes: Iterable[VNodeId] | None = None, *, rows: int) -> int:
+def recomputed_bytes(model: Model, vnodes: Iterable[VNodeId] | None = None, *, rows: int) -> int:
     """Returns the further bytes with which a microbatch of ``rows`` examples keeps all its activations, and recomputes none."""
-    blocks = _blocks(network, network.vnodes if vnodes is None else vnodes)
-    activations = sum(_activation_bytes(network.vnodes[vnode]) for block in blocks for vnode in block.vnodes)
+    blocks = _blocks(model, model.vnodes if vnodes is None else vnodes)
+    activations = sum(_activation_bytes(model.vnodes[vnode]) for block in blocks for vnode in block.vnodes)
     without_chunks = 2 * max((_group_bytes(block.chunked) for block in blocks), default=0)
     return rows * (activations + without_chunks)
 
 
-def workspace_bytes(network: Network, vnodes: Collection[VNodeId], *, rows: int, training: bool) -> int:
+def workspace_bytes(model: Model, vnodes: Collection[VNodeId], *, rows: int, training: bool) -> int:
     """Returns the bytes of the buffers that all kernel groups and the loss use in turn (:class:`dcnr.compute.qlora.planner.Planner`).
 
     All parts of a model count the workspace of its largest block, so that joining two parts never needs more than the larger one.
     """
-    working, temporaries = _scratch_bytes(_Model(network.id, network.rewrites, network), rows, training)
-    return max(working, _logits_bytes(network, vnodes, training)) + temporaries
+    working, temporaries = _scratch_bytes(_Model(model.id, model.rewrites, model), rows, training)
+    return max(working, _logits_bytes(model, vnodes, training)) + temporaries
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,37 +76,37 @@ class _Model:
 
     id: str
     rewrites: tuple[str, ...]
-    network: Network = field(compare=False)
+    model: Model = field(compare=False)
 
 
 @lru_cache(maxsize=4)
-def _scratch_bytes(model: _Model, rows: int, training: bool) -> tuple[int, int]:
+def _scratch_bytes(key: _Model, rows: int, training: bool) -> tuple[int, int]:
     """Returns the bytes of the activations, gradients and chunks of a model's largest block, and those of all temporaries."""
-    network = model.network
-    blocks, directions = blocks_of(network, network.order), 2 if training else 1
+    model = key.model
+    blocks, directions = blocks_of(model, model.order), 2 if training else 1
     activations = rows * max(sum(map(_activation_bytes, block.whole)) for block in blocks)
     int16_copy = rows * max(_group_bytes(block.whole) for block in blocks) - activations
     chunk = directions * max(_group_bytes(block.chunked) for block in blocks)
-    chunk = chunk * CHUNK_TOKENS // declared_length(network.definition)
+    chunk = chunk * CHUNK_TOKENS // declared_length(model.definition)
     working = activations + max(activations, chunk) if training else max(activations, chunk)
-    infos = network.vnodes.values()
+    infos = model.vnodes.values()
     temporaries = sum({CATALOGUE[info.node.type].scratch(info.settings, info.inputs, info.outputs) for info in infos})
     passed = max((_activation_bytes(block.chunked[-1]) for block in blocks if block.chunked), default=0)
     temporaries += _PASSED_TENSORS * passed + (passed if training else 0)  # The loss has a gradient too.
     return working, directions * int16_copy + rows * temporaries
 
 
-def _logits_bytes(network: Network, vnodes: Collection[VNodeId], training: bool) -> int:
+def _logits_bytes(model: Model, vnodes: Collection[VNodeId], training: bool) -> int:
     """Returns the bytes of a chunk of logits and of their int16 gradients, if ``vnodes`` have the loss."""
-    loss = network.vnodes[network.definition.costs[0].node_id]
+    loss = model.vnodes[model.definition.costs[0].node_id]
     if loss.node.id not in vnodes:
         return 0
-    classes = network.vnodes[loss.tied_to].parameters[0].shape[0] if loss.tied_to else loss.inputs[0].shape[-1]
+    classes = model.vnodes[loss.tied_to].parameters[0].shape[0] if loss.tied_to else loss.inputs[0].shape[-1]
     return (_LOGIT_BYTES + (_LOGIT_GRADIENT_BYTES if training else 0)) * LOGITS_ROWS * classes
 
 
-def _blocks(network: Network, vnodes: Iterable[VNodeId]) -> list[Block]:
-    return blocks_of(network, filter(set(vnodes).__contains__, network.order))
+def _blocks(model: Model, vnodes: Iterable[VNodeId]) -> list[Block]:
+    return blocks_of(model, filter(set(vnodes).__contains__, model.order))
 
 
 def _group_bytes(group: Sequence[VNodeInfo]) -> int:

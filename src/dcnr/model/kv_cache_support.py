@@ -8,24 +8,24 @@ from itertools import groupby
 
 from dcnr.ids import VNodeId
 from dcnr.model.declarations import BASE_KERNELS, StateSpec
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.types import CATALOGUE
 from dcnr.model.weight_formats import DEFAULT_FORMAT, GGUF_FORMAT, WEIGHT_FORMATS
 
 
-def why_no_kv_cache(network: Network) -> str:
+def why_no_kv_cache(model: Model) -> str:
     """Returns why a model, as written or rewritten for serving, cannot use a KV cache; '' = it can. It may still be unable to generate."""
-    if not network.results:
+    if not model.results:
         return "the model has no output"
-    result = network.results[0]
-    needed = network.upstream([result.node_id])
-    entries = [entry for entry in network.definition.inputs if entry.node_id in needed]
+    result = model.results[0]
+    needed = model.upstream([result.node_id])
+    entries = [entry for entry in model.definition.inputs if entry.node_id in needed]
     if len({entry.name for entry in entries}) != 1 or entries[0].dtype != "int64" or len(entries[0].shape) != 1:
         return "the model does not have exactly one input, a sequence of tokens"
-    for vnode in network.order:
-        if vnode in needed and (reason := why_mixes_positions(network.vnodes[vnode])):
+    for vnode in model.order:
+        if vnode in needed and (reason := why_mixes_positions(model.vnodes[vnode])):
             return f"VNode {vnode!r} {reason}"
-    if len(network.vnodes[result.node_id].outputs[result.slot_id].shape) != 2:
+    if len(model.vnodes[result.node_id].outputs[result.slot_id].shape) != 2:
         return f"output {result.name!r} is not [tokens, vocabulary]"
     return ""
 
@@ -68,51 +68,51 @@ def state_of(info: VNodeInfo) -> tuple[StateSpec, ...]:
     return CATALOGUE[info.node.type].state(info.settings) if kernel_families(info) else ()
 
 
-def state_key(network: Network, info: VNodeInfo) -> tuple[VNodeId, int]:
+def state_key(model: Model, info: VNodeInfo) -> tuple[VNodeId, int]:
     """Identifies a VNode's state. Within a pipeline stage, all that give or take the same keys and values share one KV cache."""
     key, edge = (info.node.id, 1), info.in_edges[1] if info.node.type == "shared_attention" else None
     while edge is not None:
-        entry = network.definition.edges[edge]
-        key, source = (entry.source, entry.source_slot), network.vnodes[entry.source]
+        entry = model.definition.edges[edge]
+        key, source = (entry.source, entry.source_slot), model.vnodes[entry.source]
         edge = source.in_edges[0] if source.node.type == "broadcast" else None
     return key
 
 
-def precision_for(network: Network, asked: str = "") -> str:
+def precision_for(model: Model, asked: str = "") -> str:
     """Returns the format in which a model is served if a client asks for one ('' = the default). GGUF weights are never converted."""
-    return GGUF_FORMAT.name if network.gguf else asked or DEFAULT_FORMAT.name
+    return GGUF_FORMAT.name if model.gguf else asked or DEFAULT_FORMAT.name
 
 
-def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] | None = None) -> tuple[int, int]:
+def serving_bytes(model: Model, precision: str, vnodes: Collection[VNodeId] | None = None) -> tuple[int, int]:
     """Returns the bytes of the weights of served ``vnodes`` (``None`` = all), and of their KV cache per token.
 
-    ``network``: the model as rewritten for serving. ``precision``: the name of a weight format.
+    ``model``: the model as rewritten for serving. ``precision``: the name of a weight format.
     """
     format = WEIGHT_FORMATS[precision]
     sizes: dict[tuple[VNodeId, tuple[str, ...], bool], int] = {}
-    for vnode in _served(network, vnodes):
-        info = network.vnodes[vnode]
+    for vnode in _served(model, vnodes):
+        info = model.vnodes[vnode]
         kind = CATALOGUE[info.node.type]
         specs = {spec.name: (vnode, spec) for spec in info.parameters}
         if info.tied_to is not None:  # Tied VNodes of one stage share their matrix.
-            shared = network.vnodes[info.tied_to].parameters
+            shared = model.vnodes[info.tied_to].parameters
             specs |= {spec.name: (info.tied_to, spec) for spec in shared if spec.name == kind.tensor}
         for names in matrices_of(info):
             if parts := [specs.pop(name) for name in names if name in specs]:
                 rows, width = sum(spec.shape[0] for _, spec in parts), parts[0][1].shape[1]
                 sizes[parts[0][0], names, True] = format.matrix_bytes(rows, width, parts[0][1].tensor_type)
         sizes[vnode, tuple(specs), False] = 4 * sum(spec.elements for _, spec in specs.values())
-    return sum(sizes.values()), state_bytes(network, precision, "token", vnodes)
+    return sum(sizes.values()), state_bytes(model, precision, "token", vnodes)
 
 
-def state_bytes(network: Network, precision: str, per: str, vnodes: Collection[VNodeId] | None = None) -> int:
+def state_bytes(model: Model, precision: str, per: str, vnodes: Collection[VNodeId] | None = None) -> int:
     """Returns the bytes that served ``vnodes`` (``None`` = all) keep between decoding steps ``per`` token or sequence."""
-    infos = (network.vnodes[vnode] for vnode in _served(network, vnodes))
-    states = {state_key(network, info): state for info in infos if (state := state_of(info))}
+    infos = (model.vnodes[vnode] for vnode in _served(model, vnodes))
+    states = {state_key(model, info): state for info in infos if (state := state_of(info))}
     specs = (spec for state in states.values() for spec in state if spec.per == per)
     activation_bytes = WEIGHT_FORMATS[precision].activation_bytes
     return sum(math.prod(spec.shape) * (activation_bytes if spec.quantized else 4) for spec in specs)
 
 
-def _served(network: Network, vnodes: Collection[VNodeId] | None) -> Collection[VNodeId]:
-    return network.upstream([network.results[0].node_id]) if vnodes is None else vnodes
+def _served(model: Model, vnodes: Collection[VNodeId] | None) -> Collection[VNodeId]:
+    return model.upstream([model.results[0].node_id]) if vnodes is None else vnodes

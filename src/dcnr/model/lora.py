@@ -118,7 +118,7 @@ class LoRA:
 
 
 Rewrite = str | LoRA
-"""A graph rewrite: its stored name, or LoRA settings, which get a name only in :attr:`dcnr.model.network.Network.rewrites`."""
+"""A graph rewrite: its stored name, or LoRA settings, which get a name only in :attr:`dcnr.model.model.Model.rewrites`."""
 
 
 def _targets(given: str | Sequence[str]) -> tuple[str, ...]:

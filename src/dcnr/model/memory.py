@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from dcnr.ids import VNodeId
 from dcnr.model.int8_blocks import trained_bytes
 from dcnr.model.int8_memory import WORKER_BYTES, bank_bytes, checkpoint_bytes, packed_bytes, workspace_bytes
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.node_type import DTYPE_BYTES, compute_dtype
 from dcnr.model.types import CATALOGUE, orthogonalised
 
@@ -48,7 +48,7 @@ class Memory:
 
 
 def memory(
-    network: Network,
+    model: Model,
     vnodes: Iterable[VNodeId],
     *,
     rows: int,
@@ -67,60 +67,60 @@ def memory(
     The other options are the session's; a node's own optimizer overrides ``optimizer``. A tied weight counts at its holder.
     ``data_parallel``: the host is an updater. With an int8 base, its states then are in the process of the kernels, which writes them without a copy.
     """
-    hosted = [network.vnodes[vnode] for vnode in vnodes]
+    hosted = [model.vnodes[vnode] for vnode in vnodes]
     here = {info.node.id for info in hosted}
     weights = gradients = state = kept = largest = updating = 0
     casts: dict[tuple[VNodeId, str, str], int] = {}
     for info in hosted:
         weights += info.parameter_bytes
-        casts |= _casts(network, info)
+        casts |= _casts(model, info)
         task = 2 * rows * info.activation_bytes_per_row
         task += CATALOGUE[info.node.type].working(info.settings, info.inputs, rows)
-        largest = max(largest, task + (_gradient_at_once(network, info) if training else 0))
+        largest = max(largest, task + (_gradient_at_once(model, info) if training else 0))
         if training:
             if not CATALOGUE[info.node.type].views:
                 kept += info.activation_bytes_per_row
-            kept += _factor_bytes(network, info) if weight_gradients == "step" else 0
-            gradients += _gradient_bytes(network, info, delay)
+            kept += _factor_bytes(model, info) if weight_gradients == "step" else 0
+            gradients += _gradient_bytes(model, info, delay)
             state += _update_state_bytes(info, optimizer, momentum, delay, weight_prediction)
             compared = gradient_bits > 0 or any(
-                metric.type == "update_ratio" for metric in network.metrics.get(info.node.id, ())
+                metric.type == "update_ratio" for metric in model.metrics.get(info.node.id, ())
             )
             widened = sum(p.wide_bytes for p in info.parameters if p.wide_dtype != p.dtype)
             previous_weights = info.parameter_bytes if compared else 0
             updating = max(updating, widened + previous_weights)
         else:
             # Without a backward only what leaves is kept; the rest is freed as the task runs.
-            kept += _leaving_bytes(network, info, here)
-        kept += _arriving_bytes(network, info, here)
+            kept += _leaving_bytes(model, info, here)
+        kept += _arriving_bytes(model, info, here)
     need = Memory(
         weights=weights + sum(casts.values()),
         gradients=gradients,
         optimizer=state,
-        snapshot=weights - _frozen_bytes(network, here) + state if training else 0,
+        snapshot=weights - _frozen_bytes(model, here) + state if training else 0,
         activations=window * rows * kept,
         transient=max(largest, updating),
     )
-    if not network.int8_base:
+    if not model.int8_base:
         return need
-    adapters = weights - _frozen_bytes(network, here)
+    adapters = weights - _frozen_bytes(model, here)
     # With full activation checkpointing. Memory that is free keeps more (:func:`~dcnr.model.int8_memory.recomputed_bytes`).
-    borders = sum(_arriving_bytes(network, info, here) + _leaving_bytes(network, info, here) for info in hosted)
+    borders = sum(_arriving_bytes(model, info, here) + _leaving_bytes(model, info, here) for info in hosted)
     # A pipeline stage sends all its adapters to the process of the kernels for each pass, and gets their gradients back.
-    copies = _KERNEL_COPIES * (adapters if training and not data_parallel else bank_bytes(network, here))
-    checkpoints = checkpoint_bytes(network, here) if training else 0
+    copies = _KERNEL_COPIES * (adapters if training and not data_parallel else bank_bytes(model, here))
+    checkpoints = checkpoint_bytes(model, here) if training else 0
     return replace(
         need,
-        weights=packed_bytes(network, here) + adapters + copies,
+        weights=packed_bytes(model, here) + adapters + copies,
         gradients=gradients + copies if training else 0,
         snapshot=0 if data_parallel else need.snapshot,
         activations=window * rows * (borders + checkpoints),
-        transient=workspace_bytes(network, here, rows=rows, training=training),
+        transient=workspace_bytes(model, here, rows=rows, training=training),
     )
 
 
 def contributor_bytes(
-    network: Network,
+    model: Model,
     vnodes: Iterable[VNodeId] | None = None,
     *,
     rows: int,
@@ -136,28 +136,28 @@ def contributor_bytes(
     value. ``updates``: it is an updater too, and the result is what it needs in addition to the :func:`memory` of a ``data_parallel`` host. With an int8
     base, all threads compute one microbatch.
     """
-    held = tuple(network.vnodes if vnodes is None else vnodes)
-    if network.int8_base:
-        return _int8_contributor_bytes(network, held, rows=rows, window=window or 1, delay=delay, updates=updates)
+    held = tuple(model.vnodes if vnodes is None else vnodes)
+    if model.int8_base:
+        return _int8_contributor_bytes(model, held, rows=rows, window=window or 1, delay=delay, updates=updates)
     window = window or threads
-    need = memory(network, held, rows=rows, window=window, training=True, weight_gradients="step")
-    frozen = _frozen_bytes(network, held)
+    need = memory(model, held, rows=rows, window=window, training=True, weight_gradients="step")
+    frozen = _frozen_bytes(model, held)
     steps = frozen + (1 + delay) * (need.weights - frozen + need.gradients)
     waiting = (window - threads) * need.gradients // 4
     total = steps + need.activations + threads * (need.gradients + need.transient) + waiting
     # A host's estimate has the frozen weights and one microbatch already. Without LoRA they count twice, as released PNodes demand.
-    return total - (frozen + need.activations // window + need.transient if updates and network.frozen else 0)
+    return total - (frozen + need.activations // window + need.transient if updates and model.frozen else 0)
 
 
 def _int8_contributor_bytes(
-    network: Network, held: tuple[VNodeId, ...], *, rows: int, window: int, delay: int, updates: bool
+    model: Model, held: tuple[VNodeId, ...], *, rows: int, window: int, delay: int, updates: bool
 ) -> int:
-    need = memory(network, held, rows=rows, window=window, training=True, data_parallel=True)
-    adapters = trained_bytes(network, held)
+    need = memory(model, held, rows=rows, window=window, training=True, data_parallel=True)
+    adapters = trained_bytes(model, held)
     # A sum, the gradients of one microbatch, those that wait in a group, and with a delay the weights and sum of another step.
     # Gradients that wait for their credit take the place of the updater's total, which only exists after all microbatches.
     own = (2 + 2 * delay) * adapters + (window - 1) * adapters // 4
-    if len(held) == len(network.vnodes):
+    if len(held) == len(model.vnodes):
         own += WORKER_BYTES
     if updates:
         return own + need.activations - need.activations // window
@@ -165,7 +165,7 @@ def _int8_contributor_bytes(
 
 
 def state_bytes(
-    network: Network,
+    model: Model,
     vnodes: Iterable[VNodeId],
     *,
     optimizer: str,
@@ -174,16 +174,16 @@ def state_bytes(
     weight_prediction: bool = False,
 ) -> int:
     """Returns the bytes of weights and optimizer state of ``vnodes`` in training, which is about the size of their stored states."""
-    infos = [network.vnodes[vnode] for vnode in vnodes if vnode not in network.frozen]
+    infos = [model.vnodes[vnode] for vnode in vnodes if vnode not in model.frozen]
     total = 0
     for info in infos:
         total += info.parameter_bytes + _update_state_bytes(info, optimizer, momentum, delay, weight_prediction)
     return total
 
 
-def unit_cost(network: Network, unit: Iterable[int]) -> int:
+def unit_cost(model: Model, unit: Iterable[int]) -> int:
     """Returns the forward cost per example of a part of a model (kernel group indexes), in matmul FLOPs, which placement balances."""
-    return sum(forward_cost(network.vnodes[vnode]) for group in unit for vnode in network.groups[group].vnodes)
+    return sum(forward_cost(model.vnodes[vnode]) for group in unit for vnode in model.groups[group].vnodes)
 
 
 def forward_cost(info: VNodeInfo) -> int:
@@ -191,56 +191,56 @@ def forward_cost(info: VNodeInfo) -> int:
     return info.flops_per_row + ELEMENT_FLOPS * sum(spec.elements for spec in info.inputs)
 
 
-def training_passes(network: Network, vnode: VNodeId) -> float:
+def training_passes(model: Model, vnode: VNodeId) -> float:
     """Returns the cost of a VNode's forward and backward pass, in forward passes. With an int8 base, that is with full activation
     checkpointing."""
-    passes = FROZEN_WORK if (network.vnodes[vnode].tied_to or vnode) in network.frozen else BACKWARD_WORK
-    return passes + (RECOMPUTED_WORK if network.int8_base else 0.0)
+    passes = FROZEN_WORK if (model.vnodes[vnode].tied_to or vnode) in model.frozen else BACKWARD_WORK
+    return passes + (RECOMPUTED_WORK if model.int8_base else 0.0)
 
 
-def edge_bytes(network: Network, edge: int) -> int:
+def edge_bytes(model: Model, edge: int) -> int:
     """Returns the bytes per example that an edge carries forward. Its gradient, if it has one, is as large."""
-    entry = network.definition.edges[edge]
-    return network.vnodes[entry.source].outputs[entry.source_slot].bytes
+    entry = model.definition.edges[edge]
+    return model.vnodes[entry.source].outputs[entry.source_slot].bytes
 
 
-def _frozen_bytes(network: Network, vnodes: Iterable[VNodeId]) -> int:
-    return sum(network.vnodes[vnode].parameter_bytes for vnode in vnodes if vnode in network.frozen)
+def _frozen_bytes(model: Model, vnodes: Iterable[VNodeId]) -> int:
+    return sum(model.vnodes[vnode].parameter_bytes for vnode in vnodes if vnode in model.frozen)
 
 
-def _gradient_bytes(network: Network, info: VNodeInfo, delay: int) -> int:
+def _gradient_bytes(model: Model, info: VNodeInfo, delay: int) -> int:
     if not info.trainable:
         return 0
-    tied = sum(user != info.node.id for user in network.uses(info.node.id))
+    tied = sum(user != info.node.id for user in model.uses(info.node.id))
     # Uses by other nodes are of the shared weight alone.
     shared = sum(p.wide_bytes for p in info.parameters if p.name == CATALOGUE[info.node.type].tensor)
     return (delay + 1) * (sum(p.wide_bytes for p in info.parameters) + tied * shared)
 
 
-def _factor_bytes(network: Network, info: VNodeInfo) -> int:
+def _factor_bytes(model: Model, info: VNodeInfo) -> int:
     """Returns the bytes per example that a node keeps to compute its weight gradients later, apart from backward."""
     kind = CATALOGUE[info.node.type]
-    summed = info.trainable or (info.tied_to is not None and info.node.id in network.uses(info.tied_to))
+    summed = info.trainable or (info.tied_to is not None and info.node.id in model.uses(info.tied_to))
     if not summed or all(len(p.shape) < 2 for p in kind.parameters(info.settings)):
         return 0
     return kind.factors(info.settings, info.inputs, info.outputs)
 
 
-def _casts(network: Network, info: VNodeInfo) -> dict[tuple[VNodeId, str, str], int]:
+def _casts(model: Model, info: VNodeInfo) -> dict[tuple[VNodeId, str, str], int]:
     """Returns the bytes of a node's parameter copies in its compute dtype, by (holder, name, dtype), so that nodes share equal ones."""
     kind, dtype = CATALOGUE[info.node.type], compute_dtype(info.settings)
     if not kind.casts_weights:
         return {}
     read = [(info.node.id, p) for p in info.parameters]
     if info.tied_to is not None:
-        read += [(info.tied_to, p) for p in network.vnodes[info.tied_to].parameters if p.name == kind.tensor]
+        read += [(info.tied_to, p) for p in model.vnodes[info.tied_to].parameters if p.name == kind.tensor]
     return {(holder, p.name, dtype): p.elements * DTYPE_BYTES[dtype] for holder, p in read if p.dtype != dtype}
 
 
-def _gradient_at_once(network: Network, info: VNodeInfo) -> int:
+def _gradient_at_once(model: Model, info: VNodeInfo) -> int:
     """Returns the bytes of the largest weight gradient that backward creates at this node, a tied weight included."""
     made = [p.wide_bytes for p in info.parameters] if info.trainable else []
-    if info.tied_to is not None and info.node.id in network.uses(info.tied_to):
+    if info.tied_to is not None and info.node.id in model.uses(info.tied_to):
         shared = CATALOGUE[info.node.type].tensor
         made += [p.wide_bytes for p in CATALOGUE[info.node.type].parameters(info.settings) if p.name == shared]
     return max(made, default=0)
@@ -263,19 +263,19 @@ def _optimizer_bytes(info: VNodeInfo, session: str, session_momentum: float) -> 
     return sum(count * p.wide_bytes for count, p in zip(copies, info.parameters, strict=True))
 
 
-def _arriving_bytes(network: Network, info: VNodeInfo, here: set[VNodeId]) -> int:
+def _arriving_bytes(model: Model, info: VNodeInfo, here: set[VNodeId]) -> int:
     """Returns the bytes per example of a node's inputs from other hosts or the dataset, and of the gradients sent back for them."""
     total = 0
     for spec, edge in zip(info.inputs, info.in_edges, strict=True):
         if edge is None:
             total += spec.bytes
-        elif network.definition.edges[edge].source not in here:
-            total += spec.bytes * (2 if edge in network.gradient_edges else 1)
+        elif model.definition.edges[edge].source not in here:
+            total += spec.bytes * (2 if edge in model.gradient_edges else 1)
     return total
 
 
-def _leaving_bytes(network: Network, info: VNodeInfo, here: set[VNodeId]) -> int:
-    edges = network.definition.edges
+def _leaving_bytes(model: Model, info: VNodeInfo, here: set[VNodeId]) -> int:
+    edges = model.definition.edges
     return sum(
         spec.bytes
         for spec, slot in zip(info.outputs, info.out_edges, strict=True)

@@ -6,7 +6,7 @@ from math import exp
 from typing import Final
 
 from dcnr.model.graph import CostSpec, Definition, Node
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 
 TOP_K: Final = 5
 """Default k of the top-k accuracy that is reported for classifiers with many classes."""
@@ -16,10 +16,10 @@ LARGEST_EXPONENT: Final = 700.0
 """Cap on the loss in a perplexity, because exp overflows for larger ones."""
 
 
-def predicts_tokens(network: Network) -> bool:
+def predicts_tokens(model: Model) -> bool:
     """Whether the model is a language model: a loss has a class target for each position of an integer input sequence."""
-    sequences = {entry.shape for entry in network.definition.inputs if entry.dtype == "int64" and entry.shape}
-    return any(target.dtype == "int64" and target.shape in sequences for target in network.cost_targets())
+    sequences = {entry.shape for entry in model.definition.inputs if entry.dtype == "int64" and entry.shape}
+    return any(target.dtype == "int64" and target.shape in sequences for target in model.cost_targets())
 
 
 def is_entropy(definition: Definition) -> bool:
@@ -41,15 +41,15 @@ def perplexity(loss: float) -> float:
     return exp(min(loss, LARGEST_EXPONENT))
 
 
-def classifier(network: Network) -> CostSpec | None:
+def classifier(model: Model) -> CostSpec | None:
     """Returns the loss that defines the model's accuracy: the first classification loss of the largest weight; ``None`` = there is none."""
-    costs = zip(network.definition.costs, network.cost_targets(), strict=True)
+    costs = zip(model.definition.costs, model.cost_targets(), strict=True)
     return max((cost for cost, target in costs if target.dtype == "int64"), key=lambda cost: cost.weight, default=None)
 
 
-def classes(network: Network, cost: CostSpec) -> int:
+def classes(model: Model, cost: CostSpec) -> int:
     """Returns the number of classes of a classification loss."""
-    info = network.vnodes[cost.node_id]
+    info = model.vnodes[cost.node_id]
     # A head that is fused with its loss computes the logits itself.
     out_dim = info.settings.get("out_dim")
     if isinstance(out_dim, int):
@@ -57,24 +57,22 @@ def classes(network: Network, cost: CostSpec) -> int:
     return info.inputs[0].shape[-1] if info.inputs[0].shape else 0
 
 
-def top_k(network: Network, chosen: int) -> int:
+def top_k(model: Model, chosen: int) -> int:
     """Returns the k of a model's top-k accuracy: ``chosen``, or the default for 0. 1 = accuracy only, 0 = the model is no classifier."""
-    cost = classifier(network)
+    cost = classifier(model)
     if cost is None:
         return 0
-    usual = TOP_K if classes(network, cost) > CLASSES_FEW and not predicts_tokens(network) else 1
+    usual = TOP_K if classes(model, cost) > CLASSES_FEW and not predicts_tokens(model) else 1
     return chosen or usual
 
 
-def top_k_problem(network: Network, chosen: int) -> str:
+def top_k_problem(model: Model, chosen: int) -> str:
     """Returns why ``chosen`` cannot be the k of the model's top-k accuracy, or ''."""
-    cost = classifier(network)
+    cost = classifier(model)
     if not chosen:
         return ""
     if cost is None:
-        return (
-            f"found {chosen}, but model {network.definition.name!r} does not choose among classes: it has no accuracy"
-        )
-    if chosen >= (count := classes(network, cost)):
+        return f"found {chosen}, but model {model.definition.name!r} does not choose among classes: it has no accuracy"
+    if chosen >= (count := classes(model, cost)):
         return f"found {chosen}, expected a number below {count}, the classes of cost {cost.name!r}"
     return ""

@@ -8,7 +8,7 @@ from dataclasses import replace
 from dcnr.ids import VNodeId
 from dcnr.model.checks import Validator
 from dcnr.model.graph import TARGETS, CostSpec, MetricSpec, Node, OutputSpec
-from dcnr.model.network import METRICS
+from dcnr.model.model import METRICS
 from dcnr.model.node_type import FLOATING
 from dcnr.model.slots import slot_numbers
 

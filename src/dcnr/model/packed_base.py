@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from dcnr.ids import Sha256, VNodeId
 from dcnr.model.kv_cache_support import matrices_of, precision_for, serving_bytes
 from dcnr.model.lora import INT8
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.weight_formats import OBJECT, PACKED, WEIGHT_FORMATS
 
@@ -26,7 +26,7 @@ class PackedBase:
     """The weight files that have only matrices. Whoever maps the packed file does not read them."""
 
 
-def packed_rewrites(written: Network, merged: Network | None = None) -> tuple[str, ...]:
+def packed_rewrites(written: Model, merged: Model | None = None) -> tuple[str, ...]:
     """The rewrites that name a model's packed weights: those of a ``merged`` adapter, or else the same for all that use
     the base."""
     if merged is not None:
@@ -35,7 +35,7 @@ def packed_rewrites(written: Network, merged: Network | None = None) -> tuple[st
 
 
 def packed_name(
-    written: Network, rewrites: Sequence[str], files: Mapping[VNodeId, str], vnodes: Sequence[str], precision: str
+    written: Model, rewrites: Sequence[str], files: Mapping[VNodeId, str], vnodes: Sequence[str], precision: str
 ) -> str:
     """Names the packed weights of ``vnodes``, or of one matrix, by a hash of all that they depend on. ``rewrites``:
     from :func:`packed_rewrites`. ``files``: the names of the weight files."""
@@ -44,18 +44,18 @@ def packed_name(
     return hashlib.sha256(json.dumps(facts).encode()).hexdigest() + PACKED
 
 
-def served_form(written: Network, trained: Network) -> Network:
+def served_form(written: Model, trained: Model) -> Model:
     """Returns the model whose matrices the training of ``trained`` maps."""
     return rewritten(written, [name for name in SERVING if name in trained.rewrites])
 
 
-def packed_vnodes(served: Network) -> list[VNodeId]:
+def packed_vnodes(served: Model) -> list[VNodeId]:
     """The VNodes in the packed file of a whole model: those that its logits depend on, in order."""
     needed = served.upstream([served.results[0].node_id])
     return [vnode for vnode in served.order if vnode in needed]
 
 
-def whole_base(written: Network, served: Network, objects: Mapping[VNodeId, Sha256]) -> PackedBase:
+def whole_base(written: Model, served: Model, objects: Mapping[VNodeId, Sha256]) -> PackedBase:
     """Describes the packed file of the model ``written``, as ``served``. ``objects``: all its weights, without an
     adapter."""
     precision, vnodes = precision_for(written, INT8), packed_vnodes(served)

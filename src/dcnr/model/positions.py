@@ -8,13 +8,13 @@ from dataclasses import replace
 from dcnr.errors import InvalidNetwork
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, InputSpec, Node
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.node_type import TensorSpec
 
 
-def positions(network: Network) -> int | None:
+def positions(model: Model) -> int | None:
     """Returns the longest sequence that a model can read, which is the smallest ``seq_len`` of its nodes; ``None`` = none has one."""
-    limits = (info.settings.get("seq_len") for info in network.vnodes.values() if not _ignores_positions(info))
+    limits = (info.settings.get("seq_len") for info in model.vnodes.values() if not _ignores_positions(info))
     return min((limit for limit in limits if isinstance(limit, int)), default=None)
 
 
@@ -28,20 +28,20 @@ def declared_length(definition: Definition) -> int:
     return next(iter(definition.inputs[0].shape), 0)
 
 
-def with_context(network: Network, context: int) -> Network:
+def with_context(model: Model, context: int) -> Model:
     """Returns the model, under the same id, with inputs of ``context`` tokens. Raises :class:`InvalidNetwork` if it cannot have them."""
-    given = network.definition
+    given = model.definition
     if not _are_tokens(given.inputs):
         raise InvalidNetwork([f"context: model {given.name!r} does not read sequences of tokens, so it has none"])
-    if context > (most := positions(network) or context):
+    if context > (most := positions(model) or context):
         raise InvalidNetwork([f"context: found {context}, expected at most {most}, the positions of {given.name!r}"])
-    nodes = tuple(_for_rows(network.vnodes[node.id], context) for node in given.nodes)
+    nodes = tuple(_for_rows(model.vnodes[node.id], context) for node in given.nodes)
     if nodes == given.nodes and all(entry.shape == (context,) for entry in given.inputs):
-        return network
+        return model
     inputs = tuple(replace(entry, shape=(context,)) for entry in given.inputs)
     nodes = tuple(replace(node, input_shapes=None, output_shapes=None) for node in nodes)
     changed = analyse(replace(given, inputs=inputs, nodes=nodes))
-    return replace(changed, id=network.id, rewrites=network.rewrites, heads=network.heads)
+    return replace(changed, id=model.id, rewrites=model.rewrites, heads=model.heads)
 
 
 def _for_rows(info: VNodeInfo, context: int) -> Node:
@@ -54,11 +54,11 @@ def _for_rows(info: VNodeInfo, context: int) -> Node:
     return node
 
 
-def trimming(network: Network) -> Network:
+def trimming(model: Model) -> Model:
     """Returns the model with microbatches that end with their longest example. Raises :class:`InvalidNetwork` unless it predicts tokens."""
-    if not _are_tokens((*network.definition.inputs, *network.cost_targets())):
-        raise InvalidNetwork([f"trim_padding: model {network.definition.name!r} does not predict sequences of tokens"])
-    return replace(network, trims_padding=True)
+    if not _are_tokens((*model.definition.inputs, *model.cost_targets())):
+        raise InvalidNetwork([f"trim_padding: model {model.definition.name!r} does not predict sequences of tokens"])
+    return replace(model, trims_padding=True)
 
 
 def _are_tokens(specs: Iterable[InputSpec | TensorSpec]) -> bool:

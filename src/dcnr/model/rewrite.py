@@ -29,7 +29,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import ConfigValue, Definition, Edge, Node
 from dcnr.model.int8_base import on_int8_base, with_head_beside_loss
 from dcnr.model.lora import INT8_BASE, Rewrite, asks_unmerged, is_lora, lora_in
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.positions import trimming, with_context
 from dcnr.model.types import COMMON_KEYS
@@ -52,12 +52,12 @@ class _GraphEdit:
     edges: Mapping[int, Edge | None]
 
 
-def rewritten(network: Network, names: Collection[Rewrite]) -> Network:
-    """Apply the rewrites ``names`` to a model, keeping its id and the order of nodes and edges. Returns ``network`` if none matches.
+def rewritten(model: Model, names: Collection[Rewrite]) -> Model:
+    """Apply the rewrites ``names`` to a model, keeping its id and the order of nodes and edges. Returns ``model`` if none matches.
 
     Raises :class:`InvalidNetwork` if the model cannot have the context or the adapters that they ask for.
     """
-    run = network
+    run = model
     for name in names:
         if not isinstance(name, str):
             continue
@@ -87,9 +87,9 @@ def rewritten(network: Network, names: Collection[Rewrite]) -> Network:
         heads = dict(run.heads)
         if name == "attention_heads":
             heads |= {vnode: _stacked(run, vnode) for vnode, node in change.nodes.items() if node is not None}
-        run = replace(analyse(definition), id=network.id, rewrites=(*run.rewrites, name), heads=heads)
+        run = replace(analyse(definition), id=model.id, rewrites=(*run.rewrites, name), heads=heads)
     if lora is not None and INT8_BASE in names:
-        run = replace(on_int8_base(with_adapters(with_head_beside_loss(run), lora)), written=network.definition)
+        run = replace(on_int8_base(with_adapters(with_head_beside_loss(run), lora)), written=model.definition)
     elif lora is not None:
         run = with_adapters(run, lora)
     if "trim_padding" in names:
@@ -107,28 +107,28 @@ def of_weights(rewrites: Iterable[str]) -> tuple[str, ...]:
     return tuple(name for name in rewrites if name in TRAINING or is_lora(name))
 
 
-def as_written[T](network: Network, tensors: Mapping[str, T], rows: Callable[[T, int, int], T]) -> dict[str, T]:
+def as_written[T](model: Model, tensors: Mapping[str, T], rows: Callable[[T, int, int], T]) -> dict[str, T]:
     """Maps a rewritten model's state dict to the keys of the original. ``rows(tensor, first, last)`` slices along the first axis."""
     renamed: dict[str, T] = {}
-    for vnode, info in network.vnodes.items():
+    for vnode, info in model.vnodes.items():
         for spec in info.parameters:
-            for node, tensor in as_nodes(network, vnode, spec, tensors[f"{vnode}.{spec.name}"], rows):
+            for node, tensor in as_nodes(model, vnode, spec, tensors[f"{vnode}.{spec.name}"], rows):
                 renamed[f"{node}.{spec.name}"] = tensor
     return renamed
 
 
 def as_nodes[T](
-    network: Network, vnode: VNodeId, spec: ParameterSpec, tensor: T, rows: Callable[[T, int, int], T]
+    model: Model, vnode: VNodeId, spec: ParameterSpec, tensor: T, rows: Callable[[T, int, int], T]
 ) -> list[tuple[VNodeId, T]]:
     """Splits one parameter of a fused VNode among the original nodes. ``rows(tensor, first, last)`` slices along the first axis."""
-    heads = network.heads.get(vnode, ())
+    heads = model.heads.get(vnode, ())
     if not heads:
         return [(vnode, tensor)]
     size = spec.shape[0] // len(heads)
     return [(head, rows(tensor, number * size, (number + 1) * size)) for number, head in enumerate(heads)]
 
 
-def computed_in(written: Network, run: Network) -> dict[VNodeId, tuple[VNodeId, str]]:
+def computed_in(written: Model, run: Model) -> dict[VNodeId, tuple[VNodeId, str]]:
     """Maps each original node that was fused into another one to that node and the rewrite's name."""
     fused = {head: (stack, "attention_heads") for stack, heads in run.heads.items() for head in heads}
     for vnode, info in run.vnodes.items():
@@ -148,37 +148,37 @@ def _named(definition: Definition) -> frozenset[VNodeId]:
     return frozenset([*outputs, *(entry.node_id for entry in definition.metrics)])
 
 
-def _only_reader(network: Network, info: VNodeInfo) -> int | None:
+def _only_reader(model: Model, info: VNodeInfo) -> int | None:
     """Returns the only edge that leaves a node with a single output; ``None`` if there is not exactly one."""
     readers = [edge for slot in info.out_edges for edge in slot]
     return readers[0] if len(info.out_edges) == 1 and len(readers) == 1 else None
 
 
-def _source(network: Network, info: VNodeInfo) -> VNodeInfo | None:
+def _source(model: Model, info: VNodeInfo) -> VNodeInfo | None:
     """Returns the predecessor of a single-input node; ``None`` if it reads a model input."""
     (edge,) = info.in_edges
-    return None if edge is None else network.vnodes[network.definition.edges[edge].source]
+    return None if edge is None else model.vnodes[model.definition.edges[edge].source]
 
 
 # --- attention heads -----------------------------------------------------------------------------------------
 
 
-def _stacked(network: Network, stack: VNodeId) -> tuple[VNodeId, ...]:
+def _stacked(model: Model, stack: VNodeId) -> tuple[VNodeId, ...]:
     """Returns the nodes whose outputs a ``stack`` (concatenation) node joins, in slot order."""
-    edges = (edge for edge in network.vnodes[stack].in_edges if edge is not None)
-    return tuple(network.definition.edges[edge].source for edge in edges)
+    edges = (edge for edge in model.vnodes[stack].in_edges if edge is not None)
+    return tuple(model.definition.edges[edge].source for edge in edges)
 
 
-def _attention_heads(network: Network) -> _GraphEdit:
-    named = _named(network.definition)
+def _attention_heads(model: Model) -> _GraphEdit:
+    named = _named(model.definition)
     nodes: dict[VNodeId, Node | None] = {}
     edges: dict[int, Edge | None] = {}
-    for node in network.definition.nodes:
+    for node in model.definition.nodes:
         if node.type != "stack" or node.id in named:
             continue
-        stack = network.vnodes[node.id]
-        heads = [network.vnodes[vnode] for vnode in _stacked(network, node.id)]
-        if len(heads) < len(stack.inputs) or not _can_fuse(network, stack, heads) or named & {h.node.id for h in heads}:
+        stack = model.vnodes[node.id]
+        heads = [model.vnodes[vnode] for vnode in _stacked(model, node.id)]
+        if len(heads) < len(stack.inputs) or not _can_fuse(model, stack, heads) or named & {h.node.id for h in heads}:
             continue
         settings = heads[0].settings
         config: dict[str, ConfigValue] = {
@@ -201,17 +201,17 @@ def _attention_heads(network: Network) -> _GraphEdit:
             (index,) = head.in_edges
             assert index is not None
             # The first head's input edge now feeds the fused node; those of the other heads are deleted.
-            first = replace(network.definition.edges[index], target=node.id, target_slot=0)
+            first = replace(model.definition.edges[index], target=node.id, target_slot=0)
             edges[index] = first if number == 0 else None
     return _GraphEdit(nodes=nodes, edges=edges)
 
 
-def _can_fuse(network: Network, stack: VNodeInfo, heads: Sequence[VNodeInfo]) -> bool:
+def _can_fuse(model: Model, stack: VNodeInfo, heads: Sequence[VNodeInfo]) -> bool:
     """Whether heads can be fused: equal settings, their stack's kernel group, one common input, and no reader but the stack."""
     first = heads[0]
     if first.node.type != "attention_head" or stack.settings["axis"] not in (-1, len(stack.outputs[0].shape) - 1):
         return False
-    before = _source(network, first)
+    before = _source(model, first)
     if before is None or len({head.node.id for head in heads}) != len(heads):
         return False
     if first.settings["optimizer"] == "muon":
@@ -220,7 +220,7 @@ def _can_fuse(network: Network, stack: VNodeInfo, heads: Sequence[VNodeInfo]) ->
     for head in heads:
         if head.node.type != first.node.type or head.settings != first.settings:
             return False
-        if _only_reader(network, head) is None or not _same_tensor(network, first, head):
+        if _only_reader(model, head) is None or not _same_tensor(model, first, head):
             return False
     if stack.outputs[0].dtype != first.outputs[0].dtype:
         return False
@@ -228,15 +228,13 @@ def _can_fuse(network: Network, stack: VNodeInfo, heads: Sequence[VNodeInfo]) ->
     return _colocation(stack) == _colocation(first)
 
 
-def _same_tensor(network: Network, one: VNodeInfo, other: VNodeInfo) -> bool:
+def _same_tensor(model: Model, one: VNodeInfo, other: VNodeInfo) -> bool:
     """Whether two nodes read the same output slot, or slots of the same ``broadcast``."""
     first, second = one.in_edges[0], other.in_edges[0]
     if first is None or second is None:
         return False
-    a, b = network.definition.edges[first], network.definition.edges[second]
-    return a.source == b.source and (
-        a.source_slot == b.source_slot or network.vnodes[a.source].node.type == "broadcast"
-    )
+    a, b = model.definition.edges[first], model.definition.edges[second]
+    return a.source == b.source and (a.source_slot == b.source_slot or model.vnodes[a.source].node.type == "broadcast")
 
 
 def _colocation(info: VNodeInfo) -> tuple[ConfigValue, ConfigValue]:
@@ -246,28 +244,28 @@ def _colocation(info: VNodeInfo) -> tuple[ConfigValue, ConfigValue]:
 # --- a tied head with its loss -------------------------------------------------------------------------------
 
 
-def _without_head_outputs(network: Network) -> Network:
+def _without_head_outputs(model: Model) -> Model:
     """Returns the model without the declared outputs of heads that could otherwise be fused with their loss."""
-    bare = replace(network, definition=replace(network.definition, outputs=()))
+    bare = replace(model, definition=replace(model.definition, outputs=()))
     fused = _tied_head(bare).nodes
-    outputs = tuple(output for output in network.definition.outputs if output.node_id not in fused)
-    return replace(network, definition=replace(network.definition, outputs=outputs))
+    outputs = tuple(output for output in model.definition.outputs if output.node_id not in fused)
+    return replace(model, definition=replace(model.definition, outputs=outputs))
 
 
-def _tied_head(network: Network) -> _GraphEdit:
-    named = _named(network.definition)
+def _tied_head(model: Model) -> _GraphEdit:
+    named = _named(model.definition)
     nodes: dict[VNodeId, Node | None] = {}
     edges: dict[int, Edge | None] = {}
-    for entry in network.definition.costs:
-        cost = network.vnodes[entry.node_id]
+    for entry in model.definition.costs:
+        cost = model.vnodes[entry.node_id]
         if cost.node.type != "cost" or cost.settings["cost_function"] != "ce_logits":
             continue
-        head = _source(network, cost)
+        head = _source(model, cost)
         if head is None or head.node.type != "linear" or head.tied_to is None or head.settings["bias"]:
             continue
         if named & {head.node.id, cost.node.id} or _colocation(head) != _colocation(cost):
             continue
-        (reading,), between = head.in_edges, _only_reader(network, head)
+        (reading,), between = head.in_edges, _only_reader(model, head)
         if reading is None or between is None:
             continue
         config: dict[str, ConfigValue] = {
@@ -278,8 +276,8 @@ def _tied_head(network: Network) -> _GraphEdit:
         nodes[head.node.id] = None
         nodes[cost.node.id] = Node(id=cost.node.id, type="tied_lm_head_ce", config=config, at=cost.node.at)
         edges[between] = None
-        edges[reading] = replace(network.definition.edges[reading], target=cost.node.id, target_slot=0)
+        edges[reading] = replace(model.definition.edges[reading], target=cost.node.id, target_slot=0)
     return _GraphEdit(nodes=nodes, edges=edges)
 
 
-_RULES: Mapping[str, Callable[[Network], _GraphEdit]] = {"attention_heads": _attention_heads, "tied_head": _tied_head}
+_RULES: Mapping[str, Callable[[Model], _GraphEdit]] = {"attention_heads": _attention_heads, "tied_head": _tied_head}

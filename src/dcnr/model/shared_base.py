@@ -6,10 +6,10 @@ from collections.abc import Collection, Mapping
 
 from dcnr.ids import Sha256, VNodeId, sha256_of
 from dcnr.model.lora import INT8
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 
 
-def base_id(trained: Network, states: Mapping[VNodeId, Sha256], precision: str) -> str:
+def base_id(trained: Model, states: Mapping[VNodeId, Sha256], precision: str) -> str:
     """Returns the digest of a model and of its ``states`` without the adapter; '' = it shares nothing, because its adapter is merged, or
     ``precision`` is not the one that training maps."""
     if trained.merges_adapters or not (trained.gguf or precision == INT8):
@@ -24,7 +24,7 @@ def packed_digest(objects: Collection[Sha256]) -> str:
     return sha256_of("\n".join(sorted(set(objects))).encode())
 
 
-def adapter_sizes(trained: Network) -> dict[VNodeId, int]:
+def adapter_sizes(trained: Model) -> dict[VNodeId, int]:
     """Returns the bytes of each layer's unmerged adapter, which is kept in float32."""
     adapters = {} if trained.merges_adapters else trained.adapters
     return {
@@ -33,6 +33,6 @@ def adapter_sizes(trained: Network) -> dict[VNodeId, int]:
     }
 
 
-def adapter_bytes(trained: Network, layers: Collection[VNodeId] | None = None) -> int:
+def adapter_bytes(trained: Model, layers: Collection[VNodeId] | None = None) -> int:
     """Returns the memory of the unmerged adapter of ``layers`` (``None`` = all)."""
     return sum(size for layer, size in adapter_sizes(trained).items() if layers is None or layer in layers)

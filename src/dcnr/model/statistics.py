@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from dcnr.ids import VNodeId
 from dcnr.model.memory import Memory, edge_bytes, memory
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,21 +52,21 @@ class Figures:
         return self.total.flops_per_row / self.tokens_per_row
 
 
-def tokens_per_row(network: Network) -> int:
+def tokens_per_row(model: Model) -> int:
     """Returns the tokens per example: the size of the largest integer input, or 1 if the model has none."""
-    return max((math.prod(entry.shape) for entry in network.definition.inputs if entry.dtype == "int64"), default=1)
+    return max((math.prod(entry.shape) for entry in model.definition.inputs if entry.dtype == "int64"), default=1)
 
 
-def figures(network: Network, *, rows: int, window: int, optimizer: str, momentum: float) -> Figures:
+def figures(model: Model, *, rows: int, window: int, optimizer: str, momentum: float) -> Figures:
     """Compute a model's parameters, FLOPs, memory and traffic for ``window`` in-flight microbatches of ``rows`` examples."""
 
     def part(vnodes: Iterable[VNodeId]) -> HostFigures:
         members = tuple(vnodes)
-        infos = [network.vnodes[vnode] for vnode in members]
+        infos = [model.vnodes[vnode] for vnode in members]
 
         def need(training: bool) -> Memory:
             return memory(
-                network, members, rows=rows, window=window, training=training, optimizer=optimizer, momentum=momentum
+                model, members, rows=rows, window=window, training=training, optimizer=optimizer, momentum=momentum
             )
 
         return HostFigures(
@@ -77,21 +77,19 @@ def figures(network: Network, *, rows: int, window: int, optimizer: str, momentu
             serving=need(False),
         )
 
-    alone = {vnode: part((vnode,)) for vnode in network.vnodes}
+    alone = {vnode: part((vnode,)) for vnode in model.vnodes}
     return Figures(
-        total=part(network.vnodes),
-        tokens_per_row=tokens_per_row(network),
+        total=part(model.vnodes),
+        tokens_per_row=tokens_per_row(model),
         vnodes=tuple(alone.values()),
-        groups=tuple(
-            part(group.vnodes) if len(group.vnodes) > 1 else alone[group.vnodes[0]] for group in network.groups
-        ),
+        groups=tuple(part(group.vnodes) if len(group.vnodes) > 1 else alone[group.vnodes[0]] for group in model.groups),
         edges=tuple(
             EdgeFigures(
                 index=index,
-                bytes_per_row=edge_bytes(network, index),
-                bytes_per_microbatch=rows * edge_bytes(network, index),
-                gradient=index in network.gradient_edges,
+                bytes_per_row=edge_bytes(model, index),
+                bytes_per_microbatch=rows * edge_bytes(model, index),
+                gradient=index in model.gradient_edges,
             )
-            for index in range(len(network.definition.edges))
+            for index in range(len(model.definition.edges))
         ),
     )

@@ -529,7 +529,7 @@ class OrchestratorMachine:
         if self._operators is not None:
             self._operators.judge()
         for owner in self._sessions.oldest_first():
-            if owner.active and (reason := forbidden(self._effects, owner.network.id, owner.record.dataset)):
+            if owner.active and (reason := forbidden(self._effects, owner.model.id, owner.record.dataset)):
                 self._effects.emit("session_forbidden", owner.id, {"reason": reason})
                 with suppress(Refused):  # It is ending already.
                     owner.control.suspend()

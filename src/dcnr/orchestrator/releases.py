@@ -11,7 +11,7 @@ from dcnr.community.trust.weights import is_public
 from dcnr.errors import ProtocolError, Unavailable, UnknownName, UsageError
 from dcnr.ids import Sha256, sha256_of
 from dcnr.model.graph import json_bytes
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import TokenizerRef
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.naming import find_id, imported_model_names
@@ -147,12 +147,12 @@ class StoredReleases:
         """Names of a model's releases, oldest first."""
         return [release.name for release in self.readable.values() if release.network == network]
 
-    async def network(self, release: Release) -> Network:
+    async def network(self, release: Release) -> Model:
         """Loads a release's model as written, before rewrites. Raises :class:`Unavailable` if it cannot be read."""
-        network = await self._sessions.load_network(release.network)
-        if network is None:
+        model = await self._sessions.load_network(release.network)
+        if model is None:
             raise Unavailable(f"the model of release {release.name!r}, {release.network[:12]}, cannot be read")
-        return network
+        return model
 
     def base(self, record: Record) -> Release | None:
         """The release from which a session was initialized, directly or through earlier sessions."""
@@ -165,7 +165,7 @@ class StoredReleases:
                 return None
         return None
 
-    async def tokenizer(self, record: Record, written: Network) -> TokenizerRef | None:
+    async def tokenizer(self, record: Record, written: Model) -> TokenizerRef | None:
         """The tokenizer of the dataset with which a session is trained."""
         if not record.tokenizer:
             return None

@@ -73,7 +73,7 @@ class ComputeQueue:
         running = next(iter(self._running.values()), None)
         if running is None:
             return
-        if running.host.network.int8_base or running.job.rank not in self._usual_s.get(running.host.session, {}):
+        if running.host.model.int8_base or running.job.rank not in self._usual_s.get(running.host.session, {}):
             running.excused_s = min(now - running.since, self._limits.worker_first_result_s)
 
     def skip(self, gap_s: float) -> None:

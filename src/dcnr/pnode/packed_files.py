@@ -9,7 +9,7 @@ from dcnr.ids import NetworkId, Sha256, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.int8_memory import packed_bytes
 from dcnr.model.memory_budget import Demand
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.packed_base import PackedBase, served_form, whole_base
 from dcnr.model.shared_base import packed_digest
 from dcnr.protocol import messages as m
@@ -31,21 +31,21 @@ class PackedFile:
         )
 
 
-def packed_base(network: Network, states: Iterable[m.StateRef]) -> PackedFile | None:
+def packed_base(model: Model, states: Iterable[m.StateRef]) -> PackedFile | None:
     """Returns the file that training or evaluation maps for the frozen VNodes among ``states``; ``None`` = it maps none."""
-    frozen = {ref.vnode: ref.sha256 for ref in states if network.int8_base and ref.vnode in network.frozen}
+    frozen = {ref.vnode: ref.sha256 for ref in states if model.int8_base and ref.vnode in model.frozen}
     if not frozen:
         return None
-    return PackedFile(network=network.id, objects=frozenset(frozen.values()), size_bytes=packed_bytes(network, frozen))
+    return PackedFile(network=model.id, objects=frozenset(frozen.values()), size_bytes=packed_bytes(model, frozen))
 
 
-def trained_base(network: Network, states: Iterable[m.StateRef]) -> PackedBase | None:
+def trained_base(model: Model, states: Iterable[m.StateRef]) -> PackedBase | None:
     """Returns the file that training or evaluation maps for ``states``; ``None`` = they are not a whole int8 base."""
-    frozen = {ref.vnode: ref.sha256 for ref in states if ref.vnode in network.frozen}
-    if network.written is None or not network.int8_base or frozen.keys() != network.frozen:
+    frozen = {ref.vnode: ref.sha256 for ref in states if ref.vnode in model.frozen}
+    if model.written is None or not model.int8_base or frozen.keys() != model.frozen:
         return None
-    written = analyse(network.written)
-    return whole_base(written, served_form(written, network), frozen)
+    written = analyse(model.written)
+    return whole_base(written, served_form(written, model), frozen)
 
 
 def mapping(demand: Demand, file: PackedFile | None) -> Demand:

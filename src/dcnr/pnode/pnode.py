@@ -325,7 +325,7 @@ class PNodeMachine:
         """Returns a summary of this PNode's work, for the volunteer's display."""
         hosted = {
             h.session: (
-                h.tickets.model_name or h.network.definition.name,
+                h.tickets.model_name or h.model.definition.name,
                 sum(p.peer == self.peer for p in h.tickets.placement),
             )
             for h in self._hosts.values()
@@ -348,7 +348,7 @@ class PNodeMachine:
             hosted=hosted,
             servings=self._servings.activity(),
             contributes={
-                s: each.ticket.model_name or each.network.definition.name for s, each in self._contributors.items()
+                s: each.ticket.model_name or each.model.definition.name for s, each in self._contributors.items()
             },
             quarantine=notice if notice and not notice.only_inference else None,
             distrust=notice if notice and notice.only_inference else None,

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from dcnr.community.trust.bounds import TensorMeasure
 from dcnr.ids import Sha256, VNodeId
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.protocol.machine import Handle, TensorRef
 from dcnr.protocol.messages import Deviation, MetricValue
@@ -26,7 +26,7 @@ class Load:
     The object must contain exactly the tensors that model and recipe require. ``training`` False = weights only.
     """
 
-    network: Network
+    model: Model
     recipe: Recipe
     vnode: VNodeId
     source: Handle | None
@@ -54,7 +54,7 @@ class Forward:
     example's position in the batch, on which dropout masks depend. ``valid_targets``: per loss, counted over the whole step.
     """
 
-    network: Network
+    model: Model
     recipe: Recipe
     segment: Segment
     states: States
@@ -102,7 +102,7 @@ class Backward:
     ``saved``. If the recipe defers weight gradients, at most those of the last ``max_pending`` microbatches are pending on return.
     """
 
-    network: Network
+    model: Model
     segment: Segment
     saved: Handle
     states: States
@@ -128,7 +128,7 @@ class BackwardDone:
 class Summarize:
     """Compute each VNode's squared gradient norm for clipping, in float64, over all its uses. Result: :class:`Summarized`."""
 
-    network: Network
+    model: Model
     states: States
     step: int
 
@@ -147,7 +147,7 @@ class Update:
     ``grad_scale`` is the step's global clipping factor. If the recipe clips per VNode it is 1, and is multiplied by each VNode's own.
     """
 
-    network: Network
+    model: Model
     recipe: Recipe
     states: States
     step: int

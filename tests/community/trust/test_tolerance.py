@@ -9,7 +9,7 @@ from dcnr.community.trust.verdict import CONSISTENT, FAILED, AuditorOutcome, ver
 from dcnr.ids import PeerId
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 from dcnr.protocol.messages import Deviation
 from dcnr.protocol.messages.frames import Direction
 from tests.community.trust.test_receipts import claims
@@ -53,7 +53,7 @@ def test_a_trusted_auditor_is_needed_for_an_accusation() -> None:
     assert verdict(CLAIMED, outcomes, lambda peer: peer == "b") == FAILED
 
 
-def halves(network: Network) -> tuple[Segment, ...]:
+def halves(network: Model) -> tuple[Segment, ...]:
     return network.segments({v: str(2 * info.group >= len(network.groups)) for v, info in network.vnodes.items()})
 
 

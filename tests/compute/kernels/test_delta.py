@@ -132,7 +132,7 @@ def test_a_nan_is_passed_on_within_its_sequence(slot):
 
 def test_the_temporaries_of_training_are_those_of_the_estimate():
     compiler = computed(**delta_arguments((1, 2, 32, 64)))[1]
-    (info,) = compiler.weights.network.vnodes.values()
+    (info,) = compiler.weights.model.vnodes.values()
     estimate = CATALOGUE["gated_delta"].scratch(info.settings, info.inputs, info.outputs)
     assert sum(buffer.nbytes for buffer in compiler._temporaries.values()) == estimate
 

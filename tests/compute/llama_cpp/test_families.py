@@ -144,8 +144,8 @@ def test_gguf_weights_keep_their_blocks(name, tmp_path, monkeypatch):
     run("llama-quantize", tiny(name).save(tmp_path), original := tmp_path / "q4.gguf", "Q4_0", "1")
     imported = dcnr.pretrained(original)
     settings = settings_for(dict(imported.weights()), tmp_path, "gguf")
-    load(imported.network, settings, find_backend("gguf", 1))
-    written = gguf.GGUFReader(model_file(imported.network, settings)).tensors
+    load(imported.model, settings, find_backend("gguf", 1))
+    written = gguf.GGUFReader(model_file(imported.model, settings)).tensors
     expected = {tensor.name: tensor for tensor in gguf.GGUFReader(original).tensors}
     assert {tensor.name for tensor in written} == expected.keys()
     assert sum(tensor.tensor_type == gguf.GGMLQuantizationType.Q4_0 for tensor in written) > 10
@@ -154,7 +154,7 @@ def test_gguf_weights_keep_their_blocks(name, tmp_path, monkeypatch):
         np.testing.assert_allclose(tensor.data.ravel(), expected[tensor.name].data.ravel(), rtol=1e-5)
     if name != "qwen3.5-moe":  # With 64 features, llama.cpp's 8-bit activations choose other experts for most tokens.
         with closing(GpuProcess()) as process:
-            admitted(process, imported.network, settings)
+            admitted(process, imported.model, settings)
 
 
 def without_deprecated_functions(installation, folder):

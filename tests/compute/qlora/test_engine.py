@@ -160,7 +160,7 @@ def test_without_an_engine_nothing_is_computed():
     session, table = Session(MODEL), CountedTable(TorchBackend())
     with pytest.raises(ComputeError, match="no kernels for LoRA on an int8 base"):
         ModelExecutor(table, session.objects).execute(session.opening())
-    load = tasks.Load(network=session.network, recipe=RECIPE, vnode=session.named[0][0], source=None, training=True)
+    load = tasks.Load(model=session.network, recipe=RECIPE, vnode=session.named[0][0], source=None, training=True)
     with pytest.raises(ComputeError, match="no kernels for LoRA on an int8 base"):
         TorchExecutor(table).execute(load)
 

@@ -23,7 +23,7 @@ def lora_session(delay=0):
     """A session, and the names of its base."""
     recipe = replace(RECIPE, batch_size=4, microbatches=2, lora=dcnr.LoRA(rank=2), delay=delay)
     session = Session(BASE.definition, recipe, token_rows())
-    session.record = replace(session.record, rewrites=session.oracle.network.rewrites)
+    session.record = replace(session.record, rewrites=session.oracle.model.rewrites)
     session.oracle.load_weights(OBJECTS)
     return session, tuple((vnode, session.shelf.write(SESSION, data)) for vnode, data in OBJECTS.items())
 
@@ -77,6 +77,6 @@ def test_the_oracle_draws_only_the_adapters_from_the_seed(monkeypatch):
     )
     oracle = Trainer(BASE.definition, replace(RECIPE, lora=dcnr.LoRA()), token_rows())
     oracle.load_weights(OBJECTS)
-    assert drawn == oracle.network.adapter_vnodes == set(oracle.state_objects())
+    assert drawn == oracle.model.adapter_vnodes == set(oracle.state_objects())
     with pytest.raises(UsageError, match="missing state objects"):
         oracle.load_weights(dict(list(OBJECTS.items())[1:]))

@@ -12,7 +12,7 @@ from dcnr.ids import VNodeId
 from dcnr.model import types
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import CostSpec, Definition, InputSpec
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.node_type import (
     Call,
     Library,
@@ -68,7 +68,7 @@ def _own_types() -> Iterator[None]:
         table.update(entries)
 
 
-def _network(*kinds: str) -> Network:
+def _network(*kinds: str) -> Model:
     """A network with one node of each of ``kinds``, in that order."""
     sketch = Sketch()
     before = "first"

@@ -18,7 +18,7 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import ConfigValue, Definition
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import SGD, Adam, AdamW, Muon, Optimizer, Recipe
 from tests.numerics.networks import gpt
 
@@ -39,7 +39,7 @@ def _recipe(optimizer: Optimizer) -> Recipe:
     return Recipe(steps=100, optimizer=optimizer)
 
 
-def _with(definition: Definition, node: str, **config: ConfigValue) -> Network:
+def _with(definition: Definition, node: str, **config: ConfigValue) -> Model:
     nodes = tuple(replace(n, config=dict(n.config) | config) if n.id == node else n for n in definition.nodes)
     return analyse(replace(definition, nodes=nodes))
 

@@ -43,7 +43,7 @@ from dcnr.errors import ComputeError, Unavailable, UsageError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.protocol.session.events import Placed, StepDone
 from tests import small_qwen3
 from tests.sources import ROOT
@@ -51,17 +51,17 @@ from tests.sources import ROOT
 CONTEXT = 8
 
 
-def small() -> Network:
+def small() -> Model:
     return analyse(templates.gpt(layers=2, dim=16, heads=2, vocab=32, context=CONTEXT, tied=False).definition())
 
 
-def placed(network: Network, first: int, window: int = 3) -> Placed:
+def placed(network: Model, first: int, window: int = 3) -> Placed:
     """The first VNodes on "b", the others on "a"."""
     vnodes = {str(vnode): "b" if n < first else "a" for n, vnode in enumerate(network.order)}
     return Placed(index=2, base_step=0, window=window, vnodes=vnodes, why={}, numeric_class="")
 
 
-def border(network: Network) -> int:
+def border(network: Model) -> int:
     """Where the second block starts."""
     return next(n for n, vnode in enumerate(network.order) if vnode.startswith("block_1"))
 
@@ -239,7 +239,7 @@ def test_mirrors_lines_compare_two_networks_that_train_in_turns(monkeypatch: pyt
 def test_placements_line_is_of_a_problem_that_is_solved(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(placement, "VNODES", 12)
     monkeypatch.setattr(placement, "PNODES", 6)
-    assert len(placement.a_problem().network.vnodes) == 12
+    assert len(placement.a_problem().model.vnodes) == 12
     (line,) = placement.measure(3)
     assert set(line) == {"figure", "value", "unit", "against", "goal", "holds", "samples"}
     assert (line["unit"], len(line["samples"])) == ("s", 3)

@@ -88,8 +88,8 @@ PLANTED = (
     _bug(
         "an owner forgets the columns of the recipe",
         "dcnr.orchestrator.session.session",
-        "self.network = record.computed(network)",
-        "self.network = replace(record, recipe=replace(record.recipe, columns=())).computed(network)",
+        "self.model = record.computed(model)",
+        "self.model = replace(record, recipe=replace(record.recipe, columns=())).computed(model)",
         "NoException", "LiveAndCalm", "Oracle",
     ),
     _bug(
@@ -303,10 +303,10 @@ PLANTED = (
     _bug(
         "a session that another clock has dated in the future is unreadable",
         SESSIONS,
-        "        network = None if record is None else await self.load_network(record.network)\n",
+        "        model = None if record is None else await self.load_network(record.network)\n",
         "        if record is not None and record.created_unix_s > self._effects.unix_s():\n"
         "            raise ProtocolError('it was made in the future')\n"
-        "        network = None if record is None else await self.load_network(record.network)\n",
+        "        model = None if record is None else await self.load_network(record.network)\n",
         "ClientView", "LiveAndCalm",
         occasion=o.clocks_differ,
     ),

@@ -15,7 +15,7 @@ from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import Executor
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.columns import reading
 from dcnr.model.recipe.recipe import Recipe, grad_scale
 from dcnr.model.recipe.rows import microbatch_rows
@@ -31,7 +31,7 @@ class _Split:
         plan = scenario(seed)
         self.recipe: Recipe = replace(plan.recipe, lora=None)
         network = analyse(plan.definition)
-        self.network: Network = reading(network, self.recipe.columns)
+        self.network: Model = reading(network, self.recipe.columns)
         manifest = dataset(plan.context)
         self.rows = DatasetInfo(dataset=manifest.id, rows_train=manifest.rows("train", plan.context))
         self.oracle = Oracle(network, self.recipe, self.rows)
@@ -46,7 +46,7 @@ class _Split:
         self.executor = Executor(self.table, (self.oracle,))
         self.states = {
             v: self.executor.execute(
-                Load(network=self.network, recipe=self.recipe, vnode=v, source=None, training=True)
+                Load(model=self.network, recipe=self.recipe, vnode=v, source=None, training=True)
             ).state
             for v in self.oracle.kernels.stateful
         }
@@ -77,7 +77,7 @@ class _Split:
             inputs += [column(definition.costs[c].target) for c in segment.costs]
             done = self.executor.execute(
                 Forward(
-                    network=self.network,
+                    model=self.network,
                     recipe=recipe,
                     segment=segment,
                     states=self.of(segment.states),
@@ -100,7 +100,7 @@ class _Split:
                 continue
             back = self.executor.execute(
                 Backward(
-                    network=self.network,
+                    model=self.network,
                     segment=segment,
                     saved=kept,
                     states=self.of(segment.states),
@@ -115,12 +115,12 @@ class _Split:
 
     def close(self, step: int) -> None:
         states = self.of(self.oracle.kernels.updated)
-        done = self.executor.execute(Summarize(network=self.network, states=states, step=step))
+        done = self.executor.execute(Summarize(model=self.network, states=states, step=step))
         squares = [square for _, square, _ in done.summaries]
         scale = grad_scale(squares, self.recipe.clip_norm) if self.recipe.clips_network else 1.0
         assert scale == self.oracle.scales[step]
         self.executor.execute(
-            Update(network=self.network, recipe=self.recipe, states=states, step=step, grad_scale=scale)
+            Update(model=self.network, recipe=self.recipe, states=states, step=step, grad_scale=scale)
         )
 
 
@@ -153,7 +153,7 @@ def test_a_wrong_scale_is_found() -> None:
     states = split.of(split.oracle.kernels.updated)
     with pytest.raises(Violation, match="Oracle"):
         split.executor.execute(
-            Update(network=split.network, recipe=split.recipe, states=states, step=1, grad_scale=0.123)
+            Update(model=split.network, recipe=split.recipe, states=states, step=1, grad_scale=0.123)
         )
 
 

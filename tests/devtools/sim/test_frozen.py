@@ -42,7 +42,7 @@ def test_a_session_continues_from_its_mirror() -> None:
 
 @pytest.mark.parametrize("bits", [0, 8], ids=["pipeline", "data-parallel"])
 def test_the_simulator_finds_a_host_that_snapshots_frozen_weights(bits: int) -> None:
-    patch = Patch(module="dcnr.pnode.hosting.snapshots", old=" - self._host.network.frozen", new="")
+    patch = Patch(module="dcnr.pnode.hosting.snapshots", old=" - self._host.model.frozen", new="")
     plan = replace(LORA, recipe=replace(LORA.recipe, gradient_bits=bits))
     assert run_seed(SEED, patches=(patch,), change=lambda _: plan).invariant == "Frozen"
 

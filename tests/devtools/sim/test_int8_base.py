@@ -43,7 +43,7 @@ def test_a_session_continues_from_its_mirror() -> None:
 def test_the_simulator_finds_a_placement_in_the_classes_of_the_cpus() -> None:
     patch = Patch(
         module="dcnr.orchestrator.session.placing",
-        old="offer_for(session.network, node.capabilities)",
+        old="offer_for(session.model, node.capabilities)",
         new="node.capabilities",
     )
     assert run_seed(SEED, patches=(patch,), change=lambda _: PIPELINE).invariant == "OneClass"
@@ -107,7 +107,7 @@ def test_a_batch_of_eight_occupies_eight_whole_machines() -> None:
 def test_a_pnode_without_spare_memory_recomputes_its_activations() -> None:
     roomy = laptops(1)
     problem = roomy.problem()
-    tight = replace(roomy, memory_bytes=updating_bytes(problem, tuple(problem.network.vnodes)))
+    tight = replace(roomy, memory_bytes=updating_bytes(problem, tuple(problem.model.vnodes)))
     planned = [step_estimator(each.problem(), 8).step(8).step_s for each in (roomy, tight)]
     assert [step_s(roomy), step_s(tight)] == pytest.approx(planned, rel=0.05)
     assert planned[1] > 1.25 * planned[0]

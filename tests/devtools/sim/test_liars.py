@@ -160,7 +160,7 @@ def lies(machine: PNodeMachine, message: Any, liars: set[str]) -> bool:
 def changed(host: Any, message: m.Message) -> list[m.Message]:
     """What a liar sends in place of a message."""
     if isinstance(message, m.Stored):
-        return [message, *(replace(message, vnode=v) for v in host.network.vnodes if v not in host.states)]
+        return [message, *(replace(message, vnode=v) for v in host.model.vnodes if v not in host.states)]
     if isinstance(message, m.StepSummaries):
         return [replace(message, summaries=tuple(replace(each, grad_sq=1e9) for each in message.summaries))]
     if isinstance(message, m.Done):

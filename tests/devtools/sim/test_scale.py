@@ -152,7 +152,7 @@ def test_a_step_whose_sums_are_all_audited_takes_less_than_three_times_as_long()
 def test_a_pnode_whose_gpu_has_computed_in_a_step_audits_with_the_bits_of_its_cpu() -> None:
     chosen = with_lora(2, 4)
     problem = chosen.problem()
-    costs = CostModel(problem.network, chosen.recipe, costs_of(problem))
+    costs = CostModel(problem.model, chosen.recipe, costs_of(problem))
 
     def last_sum(*gpu_seconds: float) -> t.Sliced:
         process = SimpleNamespace(name="pnode", capabilities=chosen.capabilities("pnode", 0), snapshots={})

@@ -227,7 +227,7 @@ def test_every_grouping_gives_the_bits_of_one_process(definition, rows, recipe):
 @pytest.mark.parametrize("recipe", [RECIPE, with_home_links(RECIPE)], ids=["default", "home links"])
 def test_real_objects_have_about_the_sizes_that_plans_and_simulations_assume(recipe):
     session = Session(gpt(layers=1, dim=64), replace(recipe, steps=8), token_rows())
-    updater, values = session.open(updates=True), trained_values(session.oracle.network)
+    updater, values = session.open(updates=True), trained_values(session.oracle.model)
     for step in range(1, 9):
         written, _ = updater.sum(step, range(MICROBATCHES), slices=1)
         updater.gather(step, [written])

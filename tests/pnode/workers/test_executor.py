@@ -18,7 +18,7 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import MetricSpec
-from dcnr.model.network import METRICS, Network, Segment
+from dcnr.model.model import METRICS, Model, Segment
 from dcnr.model.node_type import NodeType
 from dcnr.model.recipe.recipe import AdamW, Recipe, grad_scale, root_mean_square, step_loss
 from dcnr.model.recipe.rows import microbatch_rows
@@ -58,7 +58,7 @@ class Table:
 class Hosts:
     """Every segment of a placement on one executor; tensors between segments are copied as if they had travelled."""
 
-    def __init__(self, network: Network, recipe: Recipe, rows: Columns, placement: dict[VNodeId, str]) -> None:
+    def __init__(self, network: Model, recipe: Recipe, rows: Columns, placement: dict[VNodeId, str]) -> None:
         self.table = Table()
         self.executor = TorchExecutor(self.table)
         self.network, self.recipe, self.rows = network, recipe, rows
@@ -69,7 +69,7 @@ class Hosts:
 
     def load(self, vnode: VNodeId, source: bytes | None) -> Handle:
         handle = None if source is None else self.table.put(source)
-        task = Load(network=self.network, recipe=self.recipe, vnode=vnode, source=handle, training=True)
+        task = Load(model=self.network, recipe=self.recipe, vnode=vnode, source=handle, training=True)
         loaded = self.executor.execute(task)
         if handle is not None:
             self.table.release(handle)
@@ -99,7 +99,7 @@ class Hosts:
     ) -> ForwardDone:
         done: ForwardDone = self.executor.execute(
             Forward(
-                network=self.network,
+                model=self.network,
                 recipe=self.recipe,
                 segment=segment,
                 states=self.of(segment.states),
@@ -148,7 +148,7 @@ class Hosts:
                     continue
                 grads = tuple(edges.pop(edge) for edge in segment.grads_in)
                 task = Backward(
-                    network=self.network,
+                    model=self.network,
                     segment=segment,
                     saved=handle,
                     states=self.of(segment.states),
@@ -167,11 +167,11 @@ class Hosts:
         trained = tuple(v for v in self.owners if self.network.uses(v) and self.network.vnodes[v].trainable)
         scale = 1.0
         if recipe.clips_network:
-            told = self.executor.execute(Summarize(network=self.network, states=self.of(trained), step=step))
+            told = self.executor.execute(Summarize(model=self.network, states=self.of(trained), step=step))
             assert all(finite for _, _, finite in told.summaries)
             scale = grad_scale([square for _, square, _ in told.summaries], recipe.clip_norm)
         updated = self.executor.execute(
-            Update(network=self.network, recipe=recipe, states=self.of(trained), step=step, grad_scale=scale)
+            Update(model=self.network, recipe=recipe, states=self.of(trained), step=step, grad_scale=scale)
         )
         self.not_finite = updated.not_finite
         weights = tuple(cost.weight for cost in definition.costs)
@@ -292,7 +292,7 @@ def _one_segment(**change: Any) -> tuple[Hosts, Forward]:
     (segment,) = hosts.segments
     inputs = (hosts.rows_of("tokens", (0, 1)), hosts.rows_of("targets", (0, 1)))
     task = Forward(
-        network=network,
+        model=network,
         recipe=hosts.recipe,
         segment=segment,
         states=hosts.of(segment.states),
@@ -336,7 +336,7 @@ def test_evaluation_counts_the_targets_with_the_highest_scores() -> None:
     joined = Hosts(network, hosts.recipe, hosts.rows, placements(network)["whole"])
     (segment,) = joined.segments
     inputs = tuple(joined.rows_of(column, rows) for column in ("tokens", "targets"))
-    task = replace(task, network=network, segment=segment, states=joined.of(segment.states), inputs=inputs, results=())
+    task = replace(task, model=network, segment=segment, states=joined.of(segment.states), inputs=inputs, results=())
     assert joined.executor.execute(replace(task, top_k=15)).correct == (tuple(expected),)
 
 
@@ -407,7 +407,7 @@ def test_a_backward_pass_that_fails_keeps_nothing() -> None:
     done = hosts.forward(first, [hosts.rows_of("tokens", (0, 1))], (), 1, 0)
     assert done.saved is not None
     task = Backward(
-        network=network,
+        model=network,
         segment=first,
         saved=done.saved,
         states=hosts.of(first.states),

@@ -79,10 +79,10 @@ class Contributor(Process):
 
 def session_of(graph, recipe=MIXED):
     session = Session(graph.definition(), recipe, token_rows(64, context=8, vocab=32))
-    session.record = replace(session.record, rewrites=session.oracle.network.rewrites)
+    session.record = replace(session.record, rewrites=session.oracle.model.rewrites)
     definition = canonical_json(session.definition).decode()
     session.opening = t.Open(session=SESSION, definition=definition, record=session.record.to_bytes().decode(), step=0)
-    network = session.oracle.network
+    network = session.oracle.model
     frozen = {v: VNodeState.initial(network, recipe, v, training=False).to_bytes() for v in network.frozen}
     session.states = tuple((vnode, session.shelf.write(SESSION, data)) for vnode, data in frozen.items())
     return session

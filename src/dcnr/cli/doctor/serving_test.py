@@ -21,7 +21,7 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model import state_format
 from dcnr.model.lora import INT8
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.pnode.process.serving import serving_backend
 from dcnr.pnode.process.serving_gpu import find_serving_gpu, has_llama_cpp, install_advice
 
@@ -101,10 +101,10 @@ def _speeds(times: StepTimes) -> dict[str, int]:
     }
 
 
-def _random_weights(network: Network) -> dict[VNodeId, bytes]:
+def _random_weights(model: Model) -> dict[VNodeId, bytes]:
     """The state object of each VNode with parameters. Matrices keep the scale of their inputs, and norms change none."""
     random, objects = np.random.default_rng(0), {}
-    for vnode, info in network.vnodes.items():
+    for vnode, info in model.vnodes.items():
         specs = sorted(info.parameters, key=lambda spec: spec.name)
         parts = [state_format.encode_header([state_format.weight_entry(spec) for spec in specs])]
         for spec in specs:

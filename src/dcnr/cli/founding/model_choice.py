@@ -24,7 +24,7 @@ from dcnr.compute.formats.weight_files import stored_tensors
 from dcnr.errors import DCNRError, UsageError
 from dcnr.model.analysis import analyse
 from dcnr.model.memory_budget import memory_option
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.orchestrator.placement.problem import Candidate
 from dcnr.pnode.process.kernel_speed import measure_gflops
 from dcnr.runtime.process.state import state_folder
@@ -36,10 +36,10 @@ _DISK_RESERVE_BYTES = 1 << 30
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Model:
+class _Offer:
     """What is known of a model without its weights."""
 
-    network: Network
+    model: Model
     size_bytes: int
     licence: str
     on_hub: hub.OnHub | None
@@ -70,19 +70,19 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
     proposed = proposal.propose(pnode, (free_bytes - _DISK_RESERVE_BYTES) // copies)
     if "model" not in interview.answers:
         _explain_proposal(proposed, pnode, free_bytes)
-    model = interview.answer("model", "Which model? Enter shows the proposed one.", _look_up, proposed)
+    chosen = interview.answer("model", "Which model? Enter shows the proposed one.", _look_up, proposed)
     name = interview.answers["model"]
     if os.path.exists(os.path.expanduser(name)):
         name = interview.answers["model"] = os.path.abspath(os.path.expanduser(name))
 
-    expected = proposal.forecast(model.network, pnode)
-    download_bytes = hub.left_bytes(model.on_hub) if model.on_hub else 0
-    disk_bytes = download_bytes + (copies - 1) * model.size_bytes
-    transfer = duration(max(1, model.size_bytes * 8 / (_HOME_MBIT_PER_S * 1e6)))
+    expected = proposal.forecast(chosen.model, pnode)
+    download_bytes = hub.left_bytes(chosen.on_hub) if chosen.on_hub else 0
+    disk_bytes = download_bytes + (copies - 1) * chosen.size_bytes
+    transfer = duration(max(1, chosen.size_bytes * 8 / (_HOME_MBIT_PER_S * 1e6)))
     facts = {
         "model": name,
-        "license": model.licence or "not known",
-        "download": f"{size(download_bytes)} now. Each PNode fetches {size(model.size_bytes)}: {transfer} at {_HOME_MBIT_PER_S} Mbit/s",
+        "license": chosen.licence or "not known",
+        "download": f"{size(download_bytes)} now. Each PNode fetches {size(chosen.size_bytes)}: {transfer} at {_HOME_MBIT_PER_S} Mbit/s",
         "disk": f"{size(disk_bytes)} on this machine, of {size(free_bytes)} free",
         "memory": f"{size(expected.memory_bytes)} on the PNode, which offers {size(pnode.memory_bytes)}",
     }
@@ -91,7 +91,7 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
             f"about {max(1, expected.first_token_s):.0f} s until the model has chosen a quote, and its own words at "
             f"{expected.tokens_per_s:.0f} tokens/s (a prediction)"
         )
-    training, week_warning = _week(model.network, pnode)
+    training, week_warning = _week(chosen.model, pnode)
     warn("")
     print_understood(facts | training)
     if week_warning:
@@ -102,7 +102,7 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
         warn(f"warning: only {size(available_bytes())} of memory are free now, so close other programs")
     if disk_bytes > free_bytes:
         warn("warning: the disk is too full for this model")
-    if model.network.parameter_count < proposal.DOCUMENTS_PARAMETERS_LEAST:
+    if chosen.model.parameter_count < proposal.DOCUMENTS_PARAMETERS_LEAST:
         warn(
             "warning: this model is too small for documents: it does not improve the choice of quotes, and its own words are often wrong"
         )
@@ -126,7 +126,7 @@ def _explain_proposal(proposed: str, pnode: Candidate, free_disk_bytes: int) -> 
         warn(f"note: {reason}")
 
 
-def _week(model: Network, pnode: Candidate) -> tuple[dict[str, str], str]:
+def _week(model: Model, pnode: Candidate) -> tuple[dict[str, str], str]:
     """Returns the facts about a week's training and vote on this PNode, and a warning if they do not fit."""
     try:
         week_bytes, training_s = proposal.week_bytes(model), proposal.training_s(model, pnode)
@@ -143,17 +143,17 @@ def _week(model: Network, pnode: Candidate) -> tuple[dict[str, str], str]:
     return facts, f"{problem} on this PNode: it would need {memory_option(week_bytes)}, or a smaller model"
 
 
-def _look_up(name: str) -> _Model:
+def _look_up(name: str) -> _Offer:
     """Reads the description of a model. Raises :class:`~dcnr.errors.DCNRError` if it is missing or not supported."""
     found = resolved(locate(name))
     if isinstance(found, GgufSource):
         from dcnr.compute.formats.gguf.importing import read_gguf
 
         gguf = read_gguf(found)
-        return _Model(network=gguf.network, size_bytes=gguf.size_bytes, licence=gguf.licence, on_hub=found.on_hub)
+        return _Offer(model=gguf.model, size_bytes=gguf.size_bytes, licence=gguf.licence, on_hub=found.on_hub)
     if isinstance(found, Path):
-        network = analyse(read_definition(found))
-        return _Model(network=network, size_bytes=stored_tensors(found)[1], licence=read_licence(found), on_hub=None)
+        model = analyse(read_definition(found))
+        return _Offer(model=model, size_bytes=stored_tensors(found)[1], licence=read_licence(found), on_hub=None)
     folder = hub.describe(found)
     licence = found.licence or read_licence(folder)
-    return _Model(network=analyse(read_definition(folder)), size_bytes=found.size_bytes, licence=licence, on_hub=found)
+    return _Offer(model=analyse(read_definition(folder)), size_bytes=found.size_bytes, licence=licence, on_hub=found)

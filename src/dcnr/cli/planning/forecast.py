@@ -9,7 +9,7 @@ from dcnr.base.limits import LIMITS
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.compatibility import recorded, required
 from dcnr.model.memory import edge_bytes
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.statistics import tokens_per_row
 from dcnr.orchestrator.placement.data_parallel import step_estimator
@@ -22,7 +22,7 @@ SMALL_S = 5e-3
 frame (measured), and each microbatch has at least two."""
 
 
-def placement_problem(written: Network, run: Network, recipe: Recipe, candidates: Iterable[Candidate]) -> Problem:
+def placement_problem(written: Model, run: Model, recipe: Recipe, candidates: Iterable[Candidate]) -> Problem:
     """Builds the placement problem for training ``run``, the rewritten form of the model ``written``, which PNodes also have to read."""
     return training_problem(
         run,
@@ -34,7 +34,7 @@ def placement_problem(written: Network, run: Network, recipe: Recipe, candidates
 
 
 def pipeline_forecast(
-    network: Network, recipe: Recipe, spots: Mapping[VNodeId, PeerId], stages: Mapping[PeerId, StageTime]
+    model: Model, recipe: Recipe, spots: Mapping[VNodeId, PeerId], stages: Mapping[PeerId, StageTime]
 ) -> dict[str, Any]:
     """Predicts step time, throughput, bubble and traffic of a pipeline placement. Stage times include transfers; placement minimizes them."""
     times = [stage.seconds for stage in stages.values()]
@@ -42,19 +42,19 @@ def pipeline_forecast(
     # In a pipeline the slowest stage works on all microbatches; filling and draining it takes the others' time once.
     step_s = slowest * count + sum(times) - slowest
     links: dict[tuple[PeerId, PeerId], int] = {}
-    for index, edge in enumerate(network.definition.edges):
+    for index, edge in enumerate(model.definition.edges):
         ends = spots[edge.source], spots[edge.target]
         if ends[0] != ends[1]:
-            sent = edge_bytes(network, index) * recipe.batch_size
+            sent = edge_bytes(model, index) * recipe.batch_size
             links[ends] = links.get(ends, 0) + sent
-            if index in network.gradient_edges:
+            if index in model.gradient_edges:
                 links[ends[::-1]] = links.get(ends[::-1], 0) + sent
     hosted: dict[PeerId, list[VNodeId]] = {}
-    for vnode in network.order:
+    for vnode in model.order:
         hosted.setdefault(spots[vnode], []).append(vnode)
     return {
         "step_s": step_s,
-        "tokens_per_s": recipe.batch_size * tokens_per_row(network) / step_s,
+        "tokens_per_s": recipe.batch_size * tokens_per_row(model) / step_s,
         "rows_per_s": recipe.batch_size / step_s,
         "bubble": max(0.0, 1.0 - slowest * count / step_s),
         "underestimated": slowest < SMALL_S,

@@ -61,7 +61,7 @@ def home_links_forecast(plan: Plan, *, from_scratch: bool) -> HomeLinksForecast 
         total_s=home["total_s"],
         speedup=speedup,
         needs_muon=from_scratch and changed.recipe.suffers_from_delay,
-        lowers_rank=trained_values(changed.problem.network) < trained_values(plan.problem.network),
+        lowers_rank=trained_values(changed.problem.model) < trained_values(plan.problem.model),
         pays=speedup >= SPEEDUP_LEAST and has_slow_links(plan.problem.candidates),
     )
 

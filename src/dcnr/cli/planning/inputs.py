@@ -21,7 +21,7 @@ from dcnr.errors import InvalidData, UnknownName, Unreachable, UsageError
 from dcnr.model.analysis import analyse
 from dcnr.model.io.yaml_file import load_analysed
 from dcnr.model.metrics import predicts_tokens
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.positions import declared_length
 from dcnr.model.recipe.chat import default_held_out
 from dcnr.model.recipe.dataset import Manifest
@@ -42,7 +42,7 @@ _TEMPLATE_TOKENS = 45
 class PlannedModel:
     """A model, and the release with whose weights its training would begin, if there is one."""
 
-    written: Network
+    written: Model
     release: Release | None = None
     weights_bytes: int = 0
     """Size of the release's weights, as they are stored."""

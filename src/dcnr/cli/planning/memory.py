@@ -16,7 +16,7 @@ from dcnr.model.graph import Definition
 from dcnr.model.inference_memory import memory
 from dcnr.model.kv_cache_support import precision_for, why_no_kv_cache
 from dcnr.model.lora import LoRA
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.positions import declared_length
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
@@ -29,12 +29,12 @@ from dcnr.protocol.messages import NodeInfo
 _NO_PNODE = "no PNode is connected yet"
 
 
-def inference_bytes(written: Network) -> int | None:
+def inference_bytes(written: Model) -> int | None:
     """The least memory of a replica of the model in its default precision; ``None`` = it has no replicas, because it cannot use a KV cache."""
-    network = rewritten(written, SERVING)
-    if why_no_kv_cache(network):
+    model = rewritten(written, SERVING)
+    if why_no_kv_cache(model):
         return None
-    need = memory(network, precision_for(network), LIMITS)
+    need = memory(model, precision_for(model), LIMITS)
     return need.fixed + need.least
 
 

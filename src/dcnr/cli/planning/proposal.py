@@ -17,7 +17,7 @@ from dcnr.model.inference_memory import memory
 from dcnr.model.kv_cache_support import precision_for
 from dcnr.model.lora import INT8, LoRA
 from dcnr.model.memory_budget import Demand, Priority, needed_bytes
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.positions import declared_length
 from dcnr.model.recipe.defaults import DataSize
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
@@ -61,7 +61,7 @@ def pnode_of(memory_bytes: int, cores: int, gflops: float) -> Candidate:
     return Candidate(peer=PeerId("founder"), numeric_class="", gflops=gflops, threads=cores, memory_bytes=memory_bytes)
 
 
-def forecast(model: Network, pnode: Candidate) -> Forecast:
+def forecast(model: Model, pnode: Candidate) -> Forecast:
     serving = serving_forecast(model, [pnode])
     prefill_flops = 2 * model.active_parameter_count * _PROMPT_TOKENS
     return Forecast(
@@ -71,7 +71,7 @@ def forecast(model: Network, pnode: Candidate) -> Forecast:
     )
 
 
-def week_bytes(model: Network) -> int:
+def week_bytes(model: Model) -> int:
     """The memory in which one PNode serves ``current`` and a vote's candidate, audits both, and trains the next adapter, all at once.
 
     The replicas audit other PNodes' responses, and the updater their gradients. A response that exceeds the replicas' context needs a
@@ -93,13 +93,13 @@ def week_bytes(model: Network) -> int:
     return needed_bytes([current, candidate, auditor, training])
 
 
-def training_s(model: Network, pnode: Candidate) -> float | None:
+def training_s(model: Model, pnode: Candidate) -> float | None:
     """Predicts the training on :data:`WEEK_EXAMPLES` corrections with their excerpts; ``None`` = it does not fit."""
     hours = fine_tuning_forecast(model, [pnode], _examples(model, _PROMPT_TOKENS))["hours"]
     return None if hours is None else 3600 * hours
 
 
-def _examples(model: Network, tokens: int) -> DataSize:
+def _examples(model: Model, tokens: int) -> DataSize:
     return DataSize(
         train=WEEK_EXAMPLES, validation=0, mean_tokens=min(tokens, declared_length(model.definition)), chat=False
     )

@@ -11,7 +11,7 @@ from dcnr.compute.formats.importing import CONTEXT
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.kv_cache_support import matrices_of
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.tensor_types import TENSOR_TYPES, with_tensor_types
 
 VARIANT: Final = "Q4_K_M"
@@ -82,14 +82,14 @@ def _has_wider_matrices(block: int, blocks: int) -> bool:
     return block not in middle or (block - middle.start) % 3 == 2
 
 
-def unquantized(config: Mapping[str, Any], context_most: int = CONTEXT) -> Network:
+def unquantized(config: Mapping[str, Any], context_most: int = CONTEXT) -> Model:
     """Returns the model of a ``config.json`` as it is imported from the Hub."""
     family = family_of(config)
     spec = family.read(family.fields(config))
     return analyse(build(spec, family.model_type, min(spec.positions, context_most)).definition())
 
 
-def in_q4_k_m(config: Mapping[str, Any]) -> Network:
+def in_q4_k_m(config: Mapping[str, Any]) -> Model:
     """Returns the model of a ``config.json`` with the tensor types that ``llama-quantize`` gives it for Q4_K_M."""
     family, plain = family_of(config), unquantized(config)
     spec = family.read(family.fields(config))

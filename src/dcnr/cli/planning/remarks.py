@@ -14,7 +14,7 @@ from dcnr.community.trust.readers import Audience, Privacy
 from dcnr.errors import NoCapacity
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import implied_lora
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import Manifest
 from dcnr.model.recipe.defaults import DataSize
 from dcnr.model.recipe.hyperparameters import Hyperparameters
@@ -28,7 +28,7 @@ from dcnr.protocol.messages import SessionInfo
 from dcnr.protocol.session.record import Record
 
 
-def session_models(net: Client, info: SessionInfo) -> tuple[Network, Network]:
+def session_models(net: Client, info: SessionInfo) -> tuple[Model, Model]:
     """Returns two graphs of a session's model: as written in its file, and after the rewrites with which it is trained."""
     written = analyse(net.network(info.network)[1])
     return written, rewritten(written, Record.from_bytes(info.record).rewrites)
@@ -72,7 +72,7 @@ def mixed_remark(net: Client, info: SessionInfo) -> str:
         return ""
     pipeline_s = 0.0
     if not placement.data_parallel:
-        pipeline_s = pipeline_forecast(problem.network, recipe, placement.spots, placement.stages)["step_s"]
+        pipeline_s = pipeline_forecast(problem.model, recipe, placement.spots, placement.stages)["step_s"]
     speedup = mixed_speedup(problem, recipe.microbatches, pipeline_s)
     return f"session {info.session[:8]} would be {mixed_advice(speedup)}" if speedup else ""
 

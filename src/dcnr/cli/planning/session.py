@@ -20,10 +20,10 @@ SNAPSHOTS_IN_HOME = 4
 
 def session_forecast(plan: Plan) -> dict[str, Any]:
     """Predicts the session of a plan. The result has the keys of ``dcnr plan --lora --json``."""
-    model, data, recipe, problem, placement = plan.model, plan.data, plan.recipe, plan.problem, plan.placement
-    network, here = problem.network, {one.peer: one for one in problem.candidates}
+    planned, data, recipe, problem, placement = plan.model, plan.data, plan.recipe, plan.problem, plan.placement
+    model, here = problem.model, {one.peer: one for one in problem.candidates}
     needs = bytes_needed(
-        network, recipe, placement.window, placement.spots, placement.standbys, data_parallel=placement.data_parallel
+        model, recipe, placement.window, placement.spots, placement.standbys, data_parallel=placement.data_parallel
     )
     step_s, idle, sent_bytes = plan.pipeline["step_s"], "", 0
     gpus: set[PeerId] = set()
@@ -44,17 +44,17 @@ def session_forecast(plan: Plan) -> dict[str, Any]:
     evaluations = recipe.eval_every and -(-recipe.steps // recipe.eval_every)
     evaluation_s = evaluations * evaluated * forward_gflop(problem) / recipe.rows / sum(one.gflops for one in pnodes)
     # Each PNode passes about one copy on. The stages of a pipeline get one copy together.
-    base_s = model.weights_bytes / fmean(one.link_bytes_per_s for one in pnodes)
-    state = stored_state_bytes(network, recipe, network.vnodes)
+    base_s = planned.weights_bytes / fmean(one.link_bytes_per_s for one in pnodes)
+    state = stored_state_bytes(model, recipe, model.vnodes)
     # The other checkpoints are stored while the steps go on.
     last_checkpoint_s = state / sum(here[peer].link_bytes_per_s for peer in placement.stages)
     costs, manifest = costs_of(problem), data.manifest
     exchanged = 4 * costs.values + LIMITS.published_kept * costs.update_bytes if placement.data_parallel else 0
     return {
-        "model": network.definition.name if model.release is None else model.release.name,
-        "parameters": model.written.parameter_count,
-        "active_parameters": model.written.active_parameter_count,
-        "trained_parameters": trained_values(network),
+        "model": model.definition.name if planned.release is None else planned.release.name,
+        "parameters": planned.written.parameter_count,
+        "active_parameters": planned.written.active_parameter_count,
+        "trained_parameters": trained_values(model),
         "examples": data.size.train,
         "mean_tokens": data.size.mean_tokens,
         "recipe": recipe.to_json(),
@@ -69,11 +69,11 @@ def session_forecast(plan: Plan) -> dict[str, Any]:
         "idle": idle,
         "unused": unused,
         "store_bytes": {
-            "base": 0 if model.stored else model.weights_bytes,
+            "base": 0 if planned.stored else planned.weights_bytes,
             "dataset": 0 if manifest is None or data.stored else sum(manifest.shard_sizes().values()),
             "checkpoints": (LIMITS.commits_kept + 1) * state,
         },
-        "home_bytes": {"base": model.weights_bytes, "session": SNAPSHOTS_IN_HOME * state + exchanged},
+        "home_bytes": {"base": planned.weights_bytes, "session": SNAPSHOTS_IN_HOME * state + exchanged},
         "pnodes": [
             {
                 "pnode": one.peer,

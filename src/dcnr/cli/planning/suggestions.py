@@ -16,7 +16,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.inference_memory import memory
 from dcnr.model.kv_cache_support import precision_for, serving_bytes
 from dcnr.model.lora import INT8, LoRA
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.defaults import DataSize
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.tensor_types import TENSOR_TYPES
@@ -35,15 +35,15 @@ _BYTES_PER_FLOP: Final = 0.15
 """Bytes of weights that a PNode can decode per announced FLOP. This bounds the speed of slow cores."""
 
 
-def serving_forecast(written: Network, candidates: Sequence[Candidate]) -> dict[str, Any]:
+def serving_forecast(written: Model, candidates: Sequence[Candidate]) -> dict[str, Any]:
     """Predicts the least memory of a replica, its PNodes, and the decode speed of one sequence that is as long as an example."""
-    network, precision = rewritten(written, SERVING), precision_for(written)
-    need, layout = memory(network, precision, LIMITS), layout_of(network, precision)
+    model, precision = rewritten(written, SERVING), precision_for(written)
+    need, layout = memory(model, precision, LIMITS), layout_of(model, precision)
     able = [one for one in candidates if one.features is None or WEIGHT_FORMATS[precision].feature in one.features]
     hosts, ends = _replica(layout, need.fixed + need.least, able)
     token_s = 0.0
     for host, first, end in zip(hosts, (0, *ends), ends, strict=False):
-        read_bytes = token_bytes(network, precision, layout.vnodes[first:end], ASSUMED_TOKENS)
+        read_bytes = token_bytes(model, precision, layout.vnodes[first:end], ASSUMED_TOKENS)
         token_s += read_bytes / _decoded_bytes_per_s(host)
     placement, speedup = None, _speedup(hosts[0], need.fixed + need.least) if len(hosts) == 1 else 1.0
     if hosts:
@@ -57,12 +57,12 @@ def serving_forecast(written: Network, candidates: Sequence[Candidate]) -> dict[
     }
 
 
-def token_bytes(network: Network, precision: str, vnodes: Iterable[VNodeId], context: int) -> int:
+def token_bytes(model: Model, precision: str, vnodes: Iterable[VNodeId], context: int) -> int:
     """Returns the bytes that decoding a token reads in ``vnodes``: active weights without embeddings, and a KV cache of ``context``."""
-    shares, total = network.active_shares, 0.0
+    shares, total = model.active_shares, 0.0
     for vnode in vnodes:
-        if network.vnodes[vnode].node.type != "embedder":
-            weights, position = serving_bytes(network, precision, (vnode,))
+        if model.vnodes[vnode].node.type != "embedder":
+            weights, position = serving_bytes(model, precision, (vnode,))
             total += shares[vnode] * weights + context * position
     return round(total)
 
@@ -89,7 +89,7 @@ def _replica(layout: ModelLayout, need_bytes: int, pnodes: Sequence[Candidate]) 
     return [best], [len(layout.vnodes)]
 
 
-def fine_tuning_forecast(written: Network, candidates: Sequence[Candidate], size: DataSize = DATA) -> dict[str, Any]:
+def fine_tuning_forecast(written: Model, candidates: Sequence[Candidate], size: DataSize = DATA) -> dict[str, Any]:
     """Predicts the session of ``dcnr train --lora`` on data of ``size``: the memory of one PNode that does it all, its PNodes, and its time."""
     model = PlannedModel(written=written, weights_bytes=stored_bytes(written))
     data, options = PlannedData(size=size), TrainOptions("", "", lora=LoRA(base_precision=INT8))
@@ -116,7 +116,7 @@ def fine_tuning_forecast(written: Network, candidates: Sequence[Candidate], size
     }
 
 
-def stored_bytes(written: Network) -> int:
+def stored_bytes(written: Model) -> int:
     """Returns the size of a GGUF model's weights in its file, and in the store."""
     specs = (spec for info in written.vnodes.values() for spec in info.parameters)
     return sum(TENSOR_TYPES[spec.tensor_type or "F32"].row_bytes(spec.elements) for spec in specs)

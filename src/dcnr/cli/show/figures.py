@@ -11,28 +11,28 @@ from dcnr.model.recipe.recipe import Recipe
 
 if TYPE_CHECKING:
     from dcnr.model.memory import Memory
-    from dcnr.model.network import Network
+    from dcnr.model.model import Model
     from dcnr.model.node_type import TensorSpec
     from dcnr.model.statistics import Figures, HostFigures
 
 
-def as_json(network: Network, stats: Figures, recipe: Recipe, window: int) -> dict[str, Any]:
+def as_json(model: Model, stats: Figures, recipe: Recipe, window: int) -> dict[str, Any]:
     """Returns the output of ``dcnr model analyze --json``: parameters, FLOPs and memory, in total and per VNode, and bytes per edge."""
-    edges = network.definition.edges
+    edges = model.definition.edges
     return {
-        "network": network.id,
-        "name": network.definition.name,
-        "precision": network.definition.precision,
-        "param_precision": network.definition.param_precision or network.definition.precision,
-        "rewrites": list(network.rewrites),
+        "network": model.id,
+        "name": model.definition.name,
+        "precision": model.definition.precision,
+        "param_precision": model.definition.param_precision or model.definition.precision,
+        "rewrites": list(model.rewrites),
         "rows_per_microbatch": recipe.rows,
         "window": window,
         "optimizer": recipe.optimizer.kind,
         "tokens_per_row": stats.tokens_per_row,
         "flops_per_token": stats.flops_per_token,
-        "active_parameters": network.active_parameter_count,
+        "active_parameters": model.active_parameter_count,
         **_part(stats.total),
-        "vnodes": [_vnode(network, part) for part in stats.vnodes],
+        "vnodes": [_vnode(model, part) for part in stats.vnodes],
         "kernel_groups": [
             {"index": index, "vnodes": list(part.vnodes), **_part(part)} for index, part in enumerate(stats.groups)
         ],
@@ -52,9 +52,9 @@ def as_json(network: Network, stats: Figures, recipe: Recipe, window: int) -> di
     }
 
 
-def _vnode(network: Network, part: HostFigures) -> dict[str, Any]:
+def _vnode(model: Model, part: HostFigures) -> dict[str, Any]:
     (vnode,) = part.vnodes
-    info = network.vnodes[vnode]
+    info = model.vnodes[vnode]
     return {
         "vnode": vnode,
         "type": info.node.type,
@@ -83,7 +83,7 @@ def _by_holder(memory: Memory) -> list[tuple[str, int]]:
     return [(field.name, getattr(memory, field.name)) for field in fields(memory)]
 
 
-def print_figures(network: Network, stats: Figures, recipe: Recipe, window: int) -> None:
+def print_figures(model: Model, stats: Figures, recipe: Recipe, window: int) -> None:
     """Print the totals, then tables of VNodes, of kernel groups with several VNodes, and of edges."""
     total = stats.total
     per_token = tokens = ""
@@ -91,11 +91,11 @@ def print_figures(network: Network, stats: Figures, recipe: Recipe, window: int)
         per_token, tokens = f"{number(stats.flops_per_token)} per token, ", f" of {stats.tokens_per_row} tokens"
     print_fields(
         {
-            "model": f"{network.definition.name}, {network.id[:12]}",
-            "precision": network.definition.shown_precision,
-            "rewrites": ", ".join(network.rewrites) or "none",
-            "vnodes": f"{len(network.vnodes)} in {len(network.groups)} kernel groups",
-            "parameters": network.shown_parameters(),
+            "model": f"{model.definition.name}, {model.id[:12]}",
+            "precision": model.definition.shown_precision,
+            "rewrites": ", ".join(model.rewrites) or "none",
+            "vnodes": f"{len(model.vnodes)} in {len(model.groups)} kernel groups",
+            "parameters": model.shown_parameters(),
             "FLOPs": f"{per_token}{number(total.flops_per_row)} per example{tokens}, forward; a training step takes about "
             "three times that",
             "training": f"{size(total.training.total)} on one PNode: {_spent(total.training)}",
@@ -109,9 +109,9 @@ def print_figures(network: Network, stats: Figures, recipe: Recipe, window: int)
         (
             (
                 *part.vnodes,
-                network.vnodes[part.vnodes[0]].node.type,
-                network.vnodes[part.vnodes[0]].group,
-                _outputs(network.vnodes[part.vnodes[0]].outputs),
+                model.vnodes[part.vnodes[0]].node.type,
+                model.vnodes[part.vnodes[0]].group,
+                _outputs(model.vnodes[part.vnodes[0]].outputs),
                 *_cells(part),
             )
             for part in stats.vnodes
@@ -126,7 +126,7 @@ def print_figures(network: Network, stats: Figures, recipe: Recipe, window: int)
         )
     if stats.edges:
         say("")
-        edges = network.definition.edges
+        edges = model.definition.edges
         print_table(
             ("edge", "from", "to", "bytes/microbatch", "gradient"),
             (

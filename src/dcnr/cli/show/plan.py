@@ -27,7 +27,7 @@ def print_pipeline(
     """Prints the stages and links of a pipeline, its comparison with the forecast ``data_parallel``, and ``remarks``."""
     from dcnr.model.metrics import predicts_tokens
 
-    run, recipe, prediction, window = plan.problem.network, plan.recipe, plan.pipeline, plan.placement.window
+    run, recipe, prediction, window = plan.problem.model, plan.recipe, plan.pipeline, plan.placement.window
     unit, key = ("tokens", "tokens_per_s") if predicts_tokens(run) else ("examples", "rows_per_s")
     print_fields(
         {

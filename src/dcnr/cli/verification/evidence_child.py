@@ -29,7 +29,7 @@ from dcnr.ids import AUDIT, DatasetId, Epoch, PeerId, SessionId, Sha256
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.io import node_packages
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.pipeline.host import PipelineHost
@@ -50,10 +50,10 @@ class Rerun:
         record = evidence.trained()
         self._claim = claim = evidence.claim
         self._objects = objects
-        self.network = network = record.computed(analyse(from_canonical_json(evidence.definition)))
+        self.model = model = record.computed(analyse(from_canonical_json(evidence.definition)))
         self._microbatches, self._rows_each = record.recipe.microbatches, record.recipe.rows
         self._microbatch = 0
-        self._table = CountedTable(tensor_backend(torch=not network.int8_base))
+        self._table = CountedTable(tensor_backend(torch=not model.int8_base))
         self._executor = TorchExecutor(self._table, all_cores())
         self._out: list[Effect] = []
         self._computed: StepReceipt | None = None
@@ -77,7 +77,7 @@ class Rerun:
                 trained=claim.session,
                 receipts=True,
             ),
-            network=network,
+            model=model,
             recipe=record.recipe,
             me=claim.peer,
             incarnation=claim.incarnation,
@@ -155,7 +155,7 @@ class Rerun:
 
     def _rows(self, column: str) -> TensorRef:
         """Returns one column of the current microbatch's examples, with the dtype and shape that the model declares."""
-        spec = self.network.column_specs()[column]
+        spec = self.model.column_specs()[column]
         sha256 = self._claim.rows[column][self._microbatch]
         shape = (self._rows_each, *spec.shape)
         return self._tensor(TensorRef(handle=Handle(0), shape=shape, dtype=spec.dtype, digest=sha256))
@@ -171,7 +171,7 @@ class Rerun:
         return replace(ref, handle=self._table.put(tensor))
 
 
-def differences(claimed: StepReceipt, computed: StepReceipt, network: Network) -> list[str]:
+def differences(claimed: StepReceipt, computed: StepReceipt, model: Model) -> list[str]:
     """Lists a PNode's signed results of a step that differ when recomputed. Raises :class:`ComputeError` if they cover other VNodes."""
     if (claimed.after.keys(), claimed.sent.keys()) != (computed.after.keys(), computed.sent.keys()):
         raise ComputeError("the evidence names other VNodes than the PNode has signed")
@@ -186,7 +186,7 @@ def differences(claimed: StepReceipt, computed: StepReceipt, network: Network) -
     ]
     for (edge, direction), hashes in computed.sent.items():
         if claimed.sent.get((edge, direction)) != hashes:
-            ends = network.definition.edges[edge]
+            ends = model.definition.edges[edge]
             what = "activations" if direction is m.Direction.FORWARD else "gradients"
             wrong.append(f"the {what} between VNodes {ends.source} and {ends.target}")
     return wrong
@@ -202,7 +202,7 @@ def recompute_step(
     if numeric_class != evidence.claim.numeric_class:
         return {"numeric_class": numeric_class}
     rerun = Rerun(evidence, objects)
-    return {"numeric_class": numeric_class, "differences": differences(evidence.claim, rerun.run(), rerun.network)}
+    return {"numeric_class": numeric_class, "differences": differences(evidence.claim, rerun.run(), rerun.model)}
 
 
 def regenerate_response(evidence: WrongResponse, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:

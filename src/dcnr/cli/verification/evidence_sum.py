@@ -66,10 +66,10 @@ def recompute_sum(evidence: WrongSum, objects: Mapping[Sha256, bytes], portable:
     version = opened.version if evidence.behind else opened.earlier
     if version != claimed.version or not numbers:
         raise ComputeError("the weights or the microbatches of the evidence are not those that the PNode has signed")
-    network = record.computed(analyse(from_canonical_json(evidence.definition)))
+    model = record.computed(analyse(from_canonical_json(evidence.definition)))
 
     def rows(column: str, sha256: Sha256) -> TensorRef:
-        spec = network.column_specs()[column]
+        spec = model.column_specs()[column]
         dtype, shape = spec.dtype, (record.recipe.rows, *spec.shape)
         tensor = table.backend.empty(shape, dtype)
         if len(table.backend.view(tensor)) != len(objects[sha256]):
@@ -78,7 +78,7 @@ def recompute_sum(evidence: WrongSum, objects: Mapping[Sha256, bytes], portable:
         return TensorRef(handle=table.put(tensor), shape=shape, dtype=dtype)
 
     differences, own_losses, own_squares = [], [], []
-    measures = [metric.name for metric in network.definition.metrics if metric.type == "activation_rms"]
+    measures = [metric.name for metric in model.definition.metrics if metric.type == "activation_rms"]
     for number, hashes, losses, squares in zip(numbers, claimed.rows, claimed.losses, claimed.squares, strict=True):
         columns = tuple(map(rows, opened.columns, hashes))
         done: tasks.MicrobatchDone = run(
@@ -105,7 +105,7 @@ def recompute_sum(evidence: WrongSum, objects: Mapping[Sha256, bytes], portable:
                 loss=own.mean_loss(count),
             )
             distance = max(distance, run(comparison).distance)
-        honest = may_be_rounding(network, gpu=claimed.numeric_class == GPU_CLASS, reported=reported, measured=distance)
+        honest = may_be_rounding(model, gpu=claimed.numeric_class == GPU_CLASS, reported=reported, measured=distance)
         return {"numeric_class": numeric_class, "distance": distance, "may_be_rounding": honest}
     if written.digests != claimed.digests:
         differences.insert(0, "the sum of the gradients")

@@ -26,7 +26,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.io import node_packages
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.protocol.session.record import Record
 from dcnr.runtime.process.child import json_lines
 
@@ -60,14 +60,14 @@ def _hashes(objects: Mapping[VNodeId, bytes]) -> dict[VNodeId, str]:
     return {vnode: hashlib.sha256(data).hexdigest() for vnode, data in objects.items()}
 
 
-def _distance(network: Network, ours: Mapping[VNodeId, bytes], folder: Path, step: int) -> float:
+def _distance(model: Model, ours: Mapping[VNodeId, bytes], folder: Path, step: int) -> float:
     """Returns the L2 distance between the recomputed weights and the session's after ``step``, relative to the norm of those."""
     from dcnr.compute.training import torch_arithmetic
     from dcnr.compute.training.state_object import read_weights
 
     squares = norm = 0.0
     for vnode, data in ours.items():
-        specs = network.vnodes[vnode].parameters
+        specs = model.vnodes[vnode].parameters
         theirs = read_weights((folder / state_file(step, vnode)).read_bytes(), specs, torch_arithmetic)
         for key, tensor in read_weights(data, specs, torch_arithmetic).items():
             squares += float((tensor.double() - theirs[key]).square().sum())
@@ -103,13 +103,13 @@ def main() -> Iterator[dict[str, Any]]:
                 trainer.load_states(request["base_step"], objects)
             else:
                 trainer.load_weights(objects)
-            frozen = {vnode: sha256 for vnode, sha256 in _hashes(objects).items() if vnode in trainer.network.frozen}
+            frozen = {vnode: sha256 for vnode, sha256 in _hashes(objects).items() if vnode in trainer.model.frozen}
         while trainer.steps_done < max(commits):
             done = trainer.step()
             yield {"step": done.step, "loss": done.loss}
             if done.step in commits:
                 states = trainer.state_objects()
-                distance = _distance(trainer.network, states, folder, done.step) if record.recipe.mixed else 0.0
+                distance = _distance(trainer.model, states, folder, done.step) if record.recipe.mixed else 0.0
                 yield {"commit": done.step, "states": frozen | _hashes(states), "distance": distance}
 
 

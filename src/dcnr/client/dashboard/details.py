@@ -19,7 +19,7 @@ SAMPLES, SAMPLE_TOKENS, SAMPLE_COLUMNS, SAMPLE_VALUES = 4, 120, 8, 6
 
 def vnodes(definition: Definition, record: Record) -> dict[str, Any]:
     """Returns the dashboard's table of a model's VNodes, as the session computes them and in their order."""
-    network = record.computed(analyse(definition))
+    model = record.computed(analyse(definition))
     rows = [
         {
             "id": vnode,
@@ -27,10 +27,10 @@ def vnodes(definition: Definition, record: Record) -> dict[str, Any]:
             "parameters": sum(spec.elements for spec in info.parameters),
             "flops": info.flops_per_row,
             "shape": list(info.outputs[0].shape) if info.outputs else [],
-            "sources": [network.definition.edges[edge].source for edge in info.in_edges if edge is not None],
+            "sources": [model.definition.edges[edge].source for edge in info.in_edges if edge is not None],
         }
-        for vnode in network.order
-        if (info := network.vnodes[vnode])
+        for vnode in model.order
+        if (info := model.vnodes[vnode])
     ]
     return {"name": definition.name, "precision": definition.shown_precision, "vnodes": rows}
 

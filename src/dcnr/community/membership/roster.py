@@ -12,7 +12,7 @@ from dcnr.base.limits import Limits
 from dcnr.community.membership.liveness import Colour, Pulse
 from dcnr.community.membership.reachability import is_direct, networks_of, routes
 from dcnr.ids import Incarnation, NetworkId, PeerId, SessionId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.protocol import messages as m
 from dcnr.protocol.machine import Instant
 
@@ -382,12 +382,12 @@ class Roster(dict[PeerId, Node]):
         for node in self.values():
             node.foreign_bytes += node.reserved.pop(session, 0)
 
-    def free_bytes(self, node: Node, session: SessionId | None, network: Network | None = None) -> int:
-        """Bytes that a PNode can offer to ``session``: its memory without what other sessions use. For a ``network``, they include the
+    def free_bytes(self, node: Node, session: SessionId | None, model: Model | None = None) -> int:
+        """Bytes that a PNode can offer to ``session``: its memory without what other sessions use. For a ``model``, they include the
         :func:`reclaimable_bytes`."""
         others = sum(size for owner, size in node.reserved.items() if owner != session)
-        if network is not None:
-            others -= reclaimable_bytes(node, network.id if network.int8_base else None, session)
+        if model is not None:
+            others -= reclaimable_bytes(node, model.id if model.int8_base else None, session)
         return max(0, node.capabilities.memory_bytes - others - node.foreign_bytes)
 
     def transient_bytes(self, node: Node) -> int:

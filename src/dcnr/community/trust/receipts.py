@@ -15,7 +15,7 @@ from typing import Any
 from dcnr.base.json_documents import field_values, parsing
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId, sha256_of
 from dcnr.model.graph import json_bytes
-from dcnr.model.network import Segment
+from dcnr.model.model import Segment
 from dcnr.protocol.messages.frames import Direction
 
 RECEIPT = "receipt"

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from math import inf, sqrt
 
 from dcnr.model.metrics import is_plain_entropy
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 from dcnr.model.node_type import compute_dtype
 from dcnr.model.types import CATALOGUE
 from dcnr.protocol.messages.frames import Direction
@@ -46,32 +46,32 @@ def loss_distance(ours: Sequence[float], theirs: Sequence[float], *, microbatche
     return max((each if each < FAR else FAR for each in distances), default=0.0)
 
 
-def may_be_rounding(network: Network, *, gpu: bool, reported: float, measured: float) -> bool:
+def may_be_rounding(model: Model, *, gpu: bool, reported: float, measured: float) -> bool:
     """Whether a sum of another numeric class may be honest although it exceeds the tolerance, so that it is discarded without an accusation.
     ``reported`` and ``measured``: the distances of its losses and its gradients, as multiples of the tolerance."""
-    kinds = {info.node.type for info in network.vnodes.values()}
+    kinds = {info.node.type for info in model.vnodes.values()}
     jumps = any(kind in _KINKS or CATALOGUE[kind].package for kind in kinds)
     return max(reported, 0.0 if jumps else measured) <= (GPU_MARGIN if gpu else 1)
 
 
-def why_not_mixed(network: Network) -> str:
+def why_not_mixed(model: Model) -> str:
     """Returns why honest machines could not keep :data:`SUM_TOLERANCE` with this model; '' = they can."""
-    for vnode, info in network.vnodes.items():
+    for vnode, info in model.vnodes.items():
         if compute_dtype(info.settings) == "bfloat16":
             return f"VNode {vnode} computes in bf16, whose rounding cannot be told from a wrong result: add --precision float32"
     return ""
 
 
-def tolerance(network: Network, segment: Segment, direction: Direction, loss: float) -> float:
+def tolerance(model: Model, segment: Segment, direction: Direction, loss: float) -> float:
     """The largest relative error of a tensor that leaves a segment, if the same tensors enter it. It can be infinite.
 
     ``loss``: the mean loss of the microbatch, if the segment has costs. The gradient of a cross entropy is the difference between a
     probability and 1, so its relative error grows as the loss falls. Other costs may compare numbers of any size, so that nothing is
     known about the error of their gradients.
     """
-    infos = [network.vnodes[vnode] for vnode in segment.vnodes]
+    infos = [model.vnodes[vnode] for vnode in segment.vnodes]
     specs = [spec for info in infos for spec in (*info.inputs, *info.outputs)]
-    weights = [spec for vnode in segment.states for spec in network.vnodes[vnode].parameters if len(spec.shape) > 1]
+    weights = [spec for vnode in segment.states for spec in model.vnodes[vnode].parameters if len(spec.shape) > 1]
     lengths = [max(spec.shape, default=1) for spec in specs]
     lengths += [spec.elements // min(spec.shape[:2]) for spec in weights]
     # Rounding errors of a sum grow with the root of its length, at most. In bfloat16 the result is rounded far more than the sum.
@@ -81,5 +81,5 @@ def tolerance(network: Network, segment: Segment, direction: Direction, loss: fl
     bound = max(TOLERANCES[dtype] * (1.0 if dtype == "bfloat16" else longer) for dtype in dtypes if dtype in TOLERANCES)
     if direction is Direction.FORWARD or not segment.costs:
         return bound
-    costs = (network.vnodes[network.definition.costs[index].node_id].node for index in segment.costs)
+    costs = (model.vnodes[model.definition.costs[index].node_id].node for index in segment.costs)
     return bound / min(loss, 1.0) if loss > 0 and all(map(is_plain_entropy, costs)) else inf

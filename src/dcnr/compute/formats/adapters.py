@@ -53,7 +53,7 @@ from dcnr.model.adapters import present_targets
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.release_metadata import (
     ADAPTER,
     MERGED,
@@ -91,10 +91,10 @@ class _Module:
 
 
 def adapted_tensors(
-    network: Network, match: FamilyMatch, lora: LoRA, mappings: Iterable[TensorMap]
+    model: Model, match: FamilyMatch, lora: LoRA, mappings: Iterable[TensorMap]
 ) -> Iterable[tuple[str, _Module]]:
     """Returns the name and the module of each tensor among ``mappings`` that ``lora`` adapts."""
-    adapters, modules = rewritten(network, [lora]).adapters, dict[str, _Module]()
+    adapters, modules = rewritten(model, [lora]).adapters, dict[str, _Module]()
     for tensor in mappings:
         if (adapter := adapters.get(match.nodes[tensor.vnode])) is None:
             continue
@@ -114,10 +114,10 @@ def _layout_of(base: ReleaseMetadata | None) -> str:
     return "" if base is None else str(base.origin.get(LAYOUT, ""))
 
 
-def _modules(network: Network, match: FamilyMatch, lora: LoRA, base: ReleaseMetadata | None) -> dict[str, _Module]:
+def _modules(model: Model, match: FamilyMatch, lora: LoRA, base: ReleaseMetadata | None) -> dict[str, _Module]:
     """Returns the modules that ``lora`` adapts, by their names in ``transformers``, without the prefix of the model."""
     family = FAMILIES.get(_layout_of(base), match.family)
-    adapted = adapted_tensors(network, match, lora, tensors(family, match.written))
+    adapted = adapted_tensors(model, match, lora, tensors(family, match.written))
     return {name.removesuffix(".weight"): module for name, module in adapted}
 
 
@@ -137,10 +137,10 @@ def write_adapter(
 ) -> None:
     """Write the adapter of ``provenance`` into ``folder``, in float32. ``weights`` returns the parameters of an adapter VNode. The other
     arguments and the errors are those of :func:`~dcnr.compute.formats.exporting.write_pretrained`."""
-    lora, base, network = provenance.lora, provenance.base, analyse(definition)
+    lora, base, model = provenance.lora, provenance.base, analyse(definition)
     assert lora is not None
-    match = match_family(network, tokenizer)
-    modules = _modules(network, match, lora, base)
+    match = match_family(model, tokenizer)
+    modules = _modules(model, match, lora, base)
     arrays: dict[str, Array] = {}
     widths: dict[str, int] = {}
     wrapper = _layout_of(base) not in ("", *FAMILIES)
@@ -155,7 +155,7 @@ def write_adapter(
     modules_within = rf"{re.escape(prefix)}\.(.*\.)?({'|'.join(widths)})"
     alpha = int(lora.alpha) if lora.alpha == int(lora.alpha) else lora.alpha
     # transformers cannot load a repository of GGUF files, so the name is that of the release, whose export it can load.
-    origin = {} if base is None or network.gguf else base.origin
+    origin = {} if base is None or model.gguf else base.origin
     config = {
         "peft_type": "LORA",
         "task_type": "CAUSAL_LM",
@@ -182,9 +182,9 @@ def write_adapter(
         write_card(folder, provenance, licence, library="peft")
 
 
-def adapter_bytes(network: Network, lora: LoRA, base: ReleaseMetadata, tokenizer: bytes) -> int:
+def adapter_bytes(model: Model, lora: LoRA, base: ReleaseMetadata, tokenizer: bytes) -> int:
     """Returns the size of the matrices that :func:`write_adapter` writes. Raises :class:`InvalidNetwork` if it cannot write them."""
-    modules = _modules(network, match_family(network, tokenizer), lora, base).values()
+    modules = _modules(model, match_family(model, tokenizer), lora, base).values()
     elements = sum(len(module.parts) * lora.rank * (module.rows + len(module.columns)) for module in modules)
     return elements * np.dtype(np.float32).itemsize
 
@@ -274,13 +274,13 @@ class AdapterFolder:
 
     def fitted(self, base: ReleaseMetadata, definition: Definition, tokenizer: bytes) -> tuple[LoRA, FittedAdapter]:
         """Converts the adapter for ``base``, whose model and tokenizer file are given. Raises :class:`InvalidData` if it does not fit."""
-        network = analyse(definition)
+        model = analyse(definition)
         try:
-            match = match_family(network, tokenizer)
+            match = match_family(model, tokenizer)
         except InvalidNetwork as error:
             raise InvalidData(f"{self.folder}: the adapter fits no layer of {base.name!r}: {error}") from error
-        present = present_targets(network)
-        every = _modules(network, match, LoRA(targets=sorted(present)), base)
+        present = present_targets(model)
+        every = _modules(model, match, LoRA(targets=sorted(present)), base)
         bare = {name: bare_name(name, match.family.prefix) for name in self._stored}
         if unknown := [name for name in bare if bare[name] not in every]:
             raise InvalidData(
@@ -299,7 +299,7 @@ class AdapterFolder:
         except UsageError as error:
             raise InvalidData(f"{self.config.path}: {error}") from error
         adapters: dict[VNodeId, dict[str, Array]] = {}
-        for name, module in _modules(network, match, lora, base).items():
+        for name, module in _modules(model, match, lora, base).items():
             for (adapter, target), rows in module.parts.items():
                 # Ranks and layers that the file lacks get B = 0 and a random A, like a new adapter, so that they can be trained further.
                 seed, columns = zlib.crc32(f"{match.family.prefix}.{name} {target}".encode()), len(module.columns)

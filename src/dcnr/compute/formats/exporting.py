@@ -34,7 +34,7 @@ from dcnr.errors import InvalidData, InvalidNetwork, UsageError
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe import release_metadata
 
 _STAGING = "export.partial"
@@ -61,8 +61,8 @@ def write_pretrained(
     ``generation_config.json``. Raises :class:`~dcnr.errors.InvalidNetwork` with the reason if the model belongs to no family,
     :class:`~dcnr.errors.UsageError` if the folder has a model already, and ``OSError`` if it cannot be written.
     """
-    network = analyse(definition)
-    chosen = match_family(network, tokenizer)
+    model = analyse(definition)
+    chosen = match_family(model, tokenizer)
     with staged_export(folder) as staging:
         family, expected = chosen.family, tuple(tensors(chosen.family, chosen.written))
         with closing(Writer(staging, len(expected), shard_bytes)) as writer:
@@ -185,10 +185,10 @@ class FamilyMatch:
     """Maps the node ids of the standard decoder graph to those of the model that is exported, to look up its weights."""
 
 
-def match_family(network: Network, tokenizer: bytes) -> FamilyMatch:
+def match_family(model: Model, tokenizer: bytes) -> FamilyMatch:
     """Find the ``transformers`` family as which a model and its tokenizer can be exported. Raises :class:`InvalidNetwork` if none fits."""
-    actual = described(network)
-    context = network.definition.inputs[0].shape[0]
+    actual = described(model)
+    context = model.definition.inputs[0].shape[0]
     nearest: tuple[tuple[bool, int, int], Family, dict[str, Any], DecoderSpec, list[str]] | None = None
     for family in sorted(_EXPORTED.values(), key=lambda family: not family.is_typical(actual)):
         config = family.write(actual)
@@ -197,7 +197,7 @@ def match_family(network: Network, tokenizer: bytes) -> FamilyMatch:
             differences = list(_differences(actual, written))
         except InvalidNetwork as error:
             written, differences = actual, list(error.problems)
-        if not keeps_tokens(family.model_type, tokenizer, from_gguf=network.gguf):
+        if not keeps_tokens(family.model_type, tokenizer, from_gguf=model.gguf):
             differences.append(
                 "found another tokenizer than the one that transformers uses for all models of this family"
             )
@@ -209,13 +209,13 @@ def match_family(network: Network, tokenizer: bytes) -> FamilyMatch:
     assert nearest is not None
     _, family, config, written, differences = nearest
     try:
-        nodes = matched(network, analyse(build(actual, network.definition.name, context).definition()))
+        nodes = matched(model, analyse(build(actual, model.definition.name, context).definition()))
     except InvalidNetwork as error:
         differences = list(error.problems)
     if differences:
         raise InvalidNetwork(
             [
-                f"model {network.definition.name!r} is none of {', '.join(_EXPORTED)}. The nearest is {family.model_type}, and the first "
+                f"model {model.definition.name!r} is none of {', '.join(_EXPORTED)}. The nearest is {family.model_type}, and the first "
                 f"difference is: {differences[0]}"
             ]
         )

@@ -28,7 +28,7 @@ from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.state_format import encode_header
 
 CONTEXT = 1024
@@ -66,7 +66,7 @@ class Folder(ModelDescription):
 
     remarks: tuple[str, ...]
     """Further notes on the import for the user, as sentences."""
-    network: Network = field(repr=False, compare=False)
+    model: Model = field(repr=False, compare=False)
     """The analyzed :attr:`definition`."""
     _tensors: tuple[TensorMap, ...] = field(repr=False)
     _stored: Mapping[str, FileTensor] = field(repr=False)
@@ -140,11 +140,11 @@ def read_pretrained(
     stored = {bare_name(key, config.family.prefix): tensor for key, tensor in stored.items()}
     stored = {key: tensor for key, tensor in stored.items() if key not in unused}
     config = replace(config, decoder=replace(config.decoder, tied=_is_tied(config, stored)))
-    network = config.network(name)
+    model = config.network(name)
     # Which of the two forms of the experts a file has depends on the program that saved it.
     experts = "fused" if any(key.endswith("experts.gate_up_proj") for key in stored) else "separate"
     mappings = tuple(tensors(replace(config.family, experts=experts), config.decoder))
-    _check(folder, network, mappings, stored)
+    _check(folder, model, mappings, stored)
     tokenizer = read_tokenizer(folder, config.outer, config.decoder.vocab)
     remarks = list(tokenizer.remarks)
     dropout = [name for name, rate in config.values.items() if name in DROPOUT and rate]
@@ -162,8 +162,8 @@ def read_pretrained(
     renamed = config.values is not config.outer or not config.family.exported
     layout = {LAYOUT: model_type_of(config.outer)} if renamed else {}
     return Folder(
-        definition=network.definition,
-        parameters=network.parameter_count,
+        definition=model.definition,
+        parameters=model.parameter_count,
         size_bytes=size,
         tokenizer=tokenizer.data,
         chat_template=read_template(folder),
@@ -172,7 +172,7 @@ def read_pretrained(
         origin={**(origin or origin_of(folder)), **layout, **exported_origin(folder)},
         ignored=config.ignored,
         remarks=tuple(remarks),
-        network=network,
+        model=model,
         _tensors=mappings,
         _stored=stored,
     )
@@ -192,11 +192,11 @@ class _ParsedConfig:
     """The longest sequence that the family supports, if the config allows longer ones; otherwise 0."""
     ignored: tuple[str, ...]
 
-    def network(self, name: str) -> Network:
+    def network(self, name: str) -> Model:
         return network_of(self.family, self.decoder, self.context, name)
 
 
-def network_of(family: Family, decoder: DecoderSpec, context: int, name: str = "") -> Network:
+def network_of(family: Family, decoder: DecoderSpec, context: int, name: str = "") -> Model:
     """Builds and validates a model's graph. ``name`` defaults to family and size."""
     if name:
         return analyse(build(decoder, name, context).definition())
@@ -253,11 +253,11 @@ def _is_tied(config: _ParsedConfig, stored: Mapping[str, FileTensor]) -> bool:
     return all(map(np.array_equal, first.read(), second.read()))
 
 
-def _check(folder: Path, network: Network, expected: tuple[TensorMap, ...], stored: Mapping[str, FileTensor]) -> None:
+def _check(folder: Path, model: Model, expected: tuple[TensorMap, ...], stored: Mapping[str, FileTensor]) -> None:
     """Raises :class:`InvalidData` unless the files have exactly the model's tensors, with the right shapes and supported dtypes."""
     known = {tensor.name for tensor in expected}
     weights = (name for name in stored if name in known or not (name.endswith(_BUFFERS) or name == f"{HEAD}.weight"))
-    check_tensors(str(folder), CONFIG, network, expected, {name: stored[name].shape for name in weights})
+    check_tensors(str(folder), CONFIG, model, expected, {name: stored[name].shape for name in weights})
     for tensor in expected:
         actual = stored[tensor.name]
         if actual.dtype not in DTYPES:
@@ -268,7 +268,7 @@ def _check(folder: Path, network: Network, expected: tuple[TensorMap, ...], stor
 
 
 def check_tensors(
-    where: str, config: str, network: Network, expected: Sequence[TensorMap], shapes: Mapping[str, tuple[int, ...]]
+    where: str, config: str, model: Model, expected: Sequence[TensorMap], shapes: Mapping[str, tuple[int, ...]]
 ) -> None:
     """Raises :class:`InvalidData` unless ``shapes`` are exactly those of the model's tensors. ``config`` names what describes the model."""
     missing = [tensor.name for tensor in expected if tensor.name not in shapes]
@@ -279,7 +279,7 @@ def check_tensors(
     if surplus:
         raise InvalidData(f"{where}: found also {some(surplus)}, expected only weights that {config} describes")
     for tensor in expected:
-        actual, shape = shapes[tensor.name], tensor.file_shape(network.vnodes[tensor.vnode])
+        actual, shape = shapes[tensor.name], tensor.file_shape(model.vnodes[tensor.vnode])
         if actual != shape:
             raise InvalidData(
                 f"{where}: {tensor.name}: found shape {list(actual)}, expected {list(shape)}, which follows from {config}"

@@ -11,7 +11,7 @@ from dataclasses import replace
 from dcnr.compute.formats.decoder import DecoderSpec, DeltaSpec, ExpertsSpec, LayerSpec, Rope
 from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.node_type import Settings, flag, integer, number
 from dcnr.model.types import CATALOGUE
 
@@ -24,34 +24,34 @@ _ACTIVATIONS = ("swiglu", "gelu", "silu", "relu")
 _MIXERS = ("attention", "shared_attention", "gated_delta")
 
 
-def described(network: Network) -> DecoderSpec:
+def described(model: Model) -> DecoderSpec:
     """Guess a model's architecture from its first nodes of each kind. Raises :class:`InvalidNetwork` if it cannot be a decoder."""
-    infos = [network.vnodes[vnode] for vnode in network.order]
+    infos = [model.vnodes[vnode] for vnode in model.order]
 
     def every(*types: str) -> list[VNodeInfo]:
         return [info for info in infos if info.node.type in types]
 
     def first(what: str, *types: str) -> VNodeInfo:
         if not (found := every(*types)):
-            raise InvalidNetwork([f"model {network.definition.name!r}: found no {what}, expected a decoder"])
+            raise InvalidNetwork([f"model {model.definition.name!r}: found no {what}, expected a decoder"])
         return found[0]
 
     def source(info: VNodeInfo) -> VNodeInfo:
         """The node that feeds the first input of a node; the node itself if the model's input does."""
-        return network.vnodes[digests.sources(info.node.id)[0] or info.node.id]
+        return model.vnodes[digests.sources(info.node.id)[0] or info.node.id]
 
     def factor(info: VNodeInfo) -> float:
         constant = info.node.type == "scale" and not info.parameters
         return (constant and number(info.settings, "factor")) or 1.0  # No config has the factor 0.
 
-    digests, scales = _NodeDigests(network), every("scale")
+    digests, scales = _NodeDigests(model), every("scale")
     embedder, attention = first("embedder", "embedder"), first("attention", "attention")
     norm, settings = first("norm", "layernorm", "rmsnorm"), attention.settings
     first("feed-forward with an activation", *_ACTIVATIONS, "experts")
     wide, mixers = first("linear layer", "linear"), every(*_MIXERS)
-    dense = _dense_activations(network, digests)
+    dense = _dense_activations(model, digests)
     kind = str(every("experts")[0].settings["activation"]) if not dense and every("experts") else _activation(dense)
-    head = network.vnodes[logits_of(network)]
+    head = model.vnodes[logits_of(model)]
     lengths = [info.settings["seq_len"] or info.inputs[0].shape[0] for info in every("attention")]
     learned = embedder.settings["position_encoding"] == "learned"
     layers = []
@@ -94,16 +94,16 @@ def described(network: Network) -> DecoderSpec:
     )
 
 
-def _dense_activations(network: Network, digests: _NodeDigests) -> list[VNodeInfo]:
+def _dense_activations(model: Model, digests: _NodeDigests) -> list[VNodeInfo]:
     """Returns the activation of each dense feed-forward network, but not those that gate the delta rule or a per-layer input."""
-    products = (digests.sources(vnode) for vnode in network.order if network.vnodes[vnode].node.type == "multiply")
+    products = (digests.sources(vnode) for vnode in model.order if model.vnodes[vnode].node.type == "multiply")
     other_gates = {
         source
         for sources in products
-        if any(one is not None and network.vnodes[one].node.type in ("reshape", "scale") for one in sources)
+        if any(one is not None and model.vnodes[one].node.type in ("reshape", "scale") for one in sources)
         for source in sources
     }
-    infos = (network.vnodes[vnode] for vnode in network.order if vnode not in other_gates)
+    infos = (model.vnodes[vnode] for vnode in model.order if vnode not in other_gates)
     return [info for info in infos if info.node.type in _ACTIVATIONS]
 
 
@@ -159,22 +159,22 @@ def _experts(settings: Settings, *, beside_dense: bool) -> ExpertsSpec:
     )
 
 
-def logits_of(network: Network) -> VNodeId:
+def logits_of(model: Model) -> VNodeId:
     """The node that gives the logits: the output ``logits``, or the only output, or what the only cost compares."""
-    results = network.results
+    results = model.results
     if len(results) > 1:
         results = tuple(result for result in results if result.name == "logits")
     if len(results) != 1:
         raise InvalidNetwork(
-            [f"model {network.definition.name!r}: found no output 'logits', which a language model must have"]
+            [f"model {model.definition.name!r}: found no output 'logits', which a language model must have"]
         )
     return results[0].node_id
 
 
-def matched(network: Network, expected: Network) -> dict[VNodeId, VNodeId]:
-    """Maps each node of ``expected`` with parameters to its equivalent in ``network``. Raises :class:`InvalidNetwork` at a difference."""
-    ours, theirs = _NodeDigests(network), _NodeDigests(expected)
-    pairs = [(ours.source(logits_of(network)), theirs.source(logits_of(expected)))]
+def matched(model: Model, expected: Model) -> dict[VNodeId, VNodeId]:
+    """Maps each node of ``expected`` with parameters to its equivalent in ``model``. Raises :class:`InvalidNetwork` at a difference."""
+    ours, theirs = _NodeDigests(model), _NodeDigests(expected)
+    pairs = [(ours.source(logits_of(model)), theirs.source(logits_of(expected)))]
     equivalent: dict[VNodeId, VNodeId] = {}
     while pairs:
         one, other = pairs.pop()
@@ -183,11 +183,7 @@ def matched(network: Network, expected: Network) -> dict[VNodeId, VNodeId]:
         before = list(zip(ours.sources(one), theirs.sources(other), strict=False))
         if ours.digests[one] != theirs.digests[other]:
             different = [pair for pair in before if ours.digest(pair[0]) != theirs.digest(pair[1])]
-            if (
-                not different
-                or None in different[0]
-                or network.vnodes[one].node.type != expected.vnodes[other].node.type
-            ):
+            if not different or None in different[0] or model.vnodes[one].node.type != expected.vnodes[other].node.type:
                 raise InvalidNetwork([_difference(ours, one, theirs, other)])
             # Of two sources, the first one leads to the beginning of the model.
             pairs = different[:1]
@@ -200,11 +196,11 @@ def matched(network: Network, expected: Network) -> dict[VNodeId, VNodeId]:
 class _NodeDigests:
     """Structural hashes of a graph's nodes: each covers the node's type, its settings and the hashes of its sources."""
 
-    def __init__(self, network: Network) -> None:
-        self._network = network
+    def __init__(self, model: Model) -> None:
+        self._model = model
         self.digests: dict[VNodeId, str] = {}
-        for vnode in network.order:
-            info = network.vnodes[vnode]
+        for vnode in model.order:
+            info = model.vnodes[vnode]
             if info.node.type not in _PASS_THROUGH:
                 known = (self.signature(vnode), [self.digest(source) for source in self.sources(vnode)])
                 self.digests[vnode] = hashlib.sha256(repr(known).encode()).hexdigest()
@@ -213,29 +209,29 @@ class _NodeDigests:
         return "" if vnode is None else self.digests[vnode]
 
     def signature(self, vnode: VNodeId) -> tuple[str, ...]:
-        return _signature(self._network, self._network.vnodes[vnode])
+        return _signature(self._model, self._model.vnodes[vnode])
 
     def source(self, vnode: VNodeId) -> VNodeId | None:
         """Skips pass-through nodes backward from ``vnode``, and returns the first other node; ``None`` = the model's input."""
         current: VNodeId | None = vnode
-        while current is not None and self._network.vnodes[current].node.type in _PASS_THROUGH:
-            (edge,) = self._network.vnodes[current].in_edges
-            current = None if edge is None else self._network.definition.edges[edge].source
+        while current is not None and self._model.vnodes[current].node.type in _PASS_THROUGH:
+            (edge,) = self._model.vnodes[current].in_edges
+            current = None if edge is None else self._model.definition.edges[edge].source
         return current
 
     def sources(self, vnode: VNodeId) -> list[VNodeId | None]:
         """Returns the nodes that feed a node, in slot order. For commutative nodes they are sorted by type: a residual stream first."""
-        info, edges = self._network.vnodes[vnode], self._network.definition.edges
+        info, edges = self._model.vnodes[vnode], self._model.definition.edges
         sources = [None if edge is None else self.source(edges[edge].source) for edge in info.in_edges]
         if info.node.type not in _COMMUTATIVE:
             return sources
         return sorted(sources, key=self._order)
 
     def _order(self, vnode: VNodeId | None) -> tuple[str, str]:
-        return ("", "") if vnode is None else (self._network.vnodes[vnode].node.type, self.digests[vnode])
+        return ("", "") if vnode is None else (self._model.vnodes[vnode].node.type, self.digests[vnode])
 
 
-def _signature(network: Network, info: VNodeInfo) -> tuple[str, ...]:
+def _signature(model: Model, info: VNodeInfo) -> tuple[str, ...]:
     """Type and settings of a node, as far as they influence its result."""
     free = {*_FREE, "position_encoding", "rope_theta"} if info.node.type == "embedder" else set(_FREE)
     if info.node.type in ("attention", "shared_attention") and info.settings["position_encoding"] == "none":
@@ -248,7 +244,7 @@ def _signature(network: Network, info: VNodeInfo) -> tuple[str, ...]:
             parts.append(f"{key.name} {value:.9g}" if isinstance(value, float) else f"{key.name} {value}")
     parts += [f"{spec.name} {list(spec.shape)}" for spec in info.parameters]
     if info.tied_to is not None:
-        parts.append(f"weight of the {network.vnodes[info.tied_to].node.type}")
+        parts.append(f"weight of the {model.vnodes[info.tied_to].node.type}")
     return tuple(parts)
 
 

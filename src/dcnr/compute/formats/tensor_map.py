@@ -11,7 +11,7 @@ import numpy as np
 from dcnr.base.arrays import widened
 from dcnr.compute.formats.weight_files import DTYPES, Array
 from dcnr.ids import VNodeId
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 
 
 @dataclass(frozen=True, slots=True)

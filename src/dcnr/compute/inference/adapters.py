@@ -20,7 +20,7 @@ from dcnr.compute.kernels.target import Target
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.declarations import AdapterPart
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 
 KNOWN_ANSWER: Final = "774073e823e1"
 """Digest of the known-answer test of the adapters' kernels. The fingerprints of unmerged adapters stand for it, so it never changes."""
@@ -41,9 +41,7 @@ ServedAdapter = Mapping[VNodeId, Sequence[ServedPair]]
 """An adapter's matrices, by the layer that they adapt."""
 
 
-def read_adapter(
-    trained: Network, weights: Mapping[str, Parameter], skipped: Collection[VNodeId] = ()
-) -> ServedAdapter:
+def read_adapter(trained: Model, weights: Mapping[str, Parameter], skipped: Collection[VNodeId] = ()) -> ServedAdapter:
     """Reads the adapter of ``trained``, without the layers ``skipped``. Raises :class:`ComputeError` unless its weights are finite."""
 
     def read(layer: VNodeId, part: AdapterPart) -> ServedPair:

@@ -18,7 +18,7 @@ from dcnr.compute.kernels.target import Target
 from dcnr.ids import VNodeId
 from dcnr.model.builder import Graph, Symbol
 from dcnr.model.kv_cache_support import matrices_of, state_key, state_of
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.types import CATALOGUE
 from dcnr.model.weight_formats import WeightFormat
 
@@ -40,7 +40,7 @@ class Backend:
 class Weights:
     """A model's parameters by ``<node id>.<name>``, with the ids of the model file."""
 
-    network: Network
+    model: Model
     parameters: Mapping[str, Parameter]
 
     def keys(self, info: VNodeInfo, *names: str) -> tuple[str, ...]:
@@ -52,7 +52,7 @@ class Weights:
                 holder = info.tied_to
             elif all(spec.name != name for spec in info.parameters):
                 continue
-            heads = () if f"{holder}.{name}" in self.parameters else self.network.heads.get(holder, ())
+            heads = () if f"{holder}.{name}" in self.parameters else self.model.heads.get(holder, ())
             keys += (f"{node}.{name}" for node in heads or (holder,))
         return tuple(keys)
 
@@ -146,7 +146,7 @@ class Compiler:
         VNodes that attend to the same keys and values get the same arrays.
         """
         assert self.kv_cache is not None
-        arrays = self.states.setdefault(state_key(self.weights.network, info), [])
+        arrays = self.states.setdefault(state_key(self.weights.model, info), [])
         for spec in () if arrays else state_of(info):
             dtype = self.format.activation_dtype if spec.quantized else "float32"
             if spec.per == "token":

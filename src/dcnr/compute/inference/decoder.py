@@ -24,7 +24,7 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.inference_memory import max_context
 from dcnr.model.kv_cache_support import serving_bytes, why_no_kv_cache
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.packed_base import packed_vnodes
 from dcnr.model.types import CATALOGUE
 from dcnr.model.weight_formats import DEFAULT_FORMAT, WEIGHT_FORMATS
@@ -80,9 +80,9 @@ class StepDecoder(Protocol):
     ) -> tuple[NDArray, ...]: ...
 
 
-def served_vnodes(network: Network, vnodes: Collection[VNodeId] | None) -> list[VNodeInfo]:
+def served_vnodes(model: Model, vnodes: Collection[VNodeId] | None) -> list[VNodeInfo]:
     """The VNodes that the logits depend on, in order. ``vnodes``: those of a pipeline stage; ``None`` = all."""
-    return [network.vnodes[vnode] for vnode in packed_vnodes(network) if vnodes is None or vnode in vnodes]
+    return [model.vnodes[vnode] for vnode in packed_vnodes(model) if vnodes is None or vnode in vnodes]
 
 
 class Decoder:
@@ -94,7 +94,7 @@ class Decoder:
 
     def __init__(
         self,
-        network: Network,
+        model: Model,
         weights: Mapping[str, Parameter],
         *,
         vnodes: Collection[VNodeId] | None = None,
@@ -106,17 +106,17 @@ class Decoder:
         matrices: Mapping[str, Matrix] | None = None,
         on_progress: Callable[[float], None] = lambda share: None,
     ) -> None:
-        """``network``: the serving form (:data:`dcnr.model.rewrite.SERVING`) of a model that supports a KV cache. ``weights``: by ``<node
+        """``model``: the serving form (:data:`dcnr.model.rewrite.SERVING`) of a model that supports a KV cache. ``weights``: by ``<node
         id>.<name>``; they are read in parts and not kept. ``vnodes``: those of this pipeline stage; ``None`` = all. ``backend``: by default
         this CPU's kernels in one thread. ``kv_tokens``: the KV cache's capacity; by default all slots may be full. ``packed``: the file in
         which the packed matrices are cached. ``matrices``: those, if the caller has packed them.
         Raises :class:`ComputeError` if weights are not finite."""
-        assert not why_no_kv_cache(network), "the caller has checked this"
+        assert not why_no_kv_cache(model), "the caller has checked this"
         self.backend = backend or Backend(target=find_target())
-        self.context = max_context(network)
+        self.context = max_context(model)
         """Maximum sequence length in tokens."""
-        infos, found = served_vnodes(network, vnodes), Weights(network, weights)
-        self.position_bytes = serving_bytes(network, precision, [info.node.id for info in infos])[1]
+        infos, found = served_vnodes(model, vnodes), Weights(model, weights)
+        self.position_bytes = serving_bytes(model, precision, [info.node.id for info in infos])[1]
         """Bytes of KV cache per token."""
         tokens = slots * (self.context + PAGE) if kv_tokens is None else kv_tokens
         self.kv_cache = KVCache(slots=slots, context=self.context, tokens=tokens, position_bytes=self.position_bytes)
@@ -140,12 +140,12 @@ class Decoder:
         """The number of each token's adapter."""
         self._adapters: dict[int, list[tuple[int, Operation]]] = {0: []}
         self._programs: dict[frozenset[int], _Programs] = {}
-        self._build(network, infos, compiler)
+        self._build(model, infos, compiler)
         self._ropes = tuple(compiler.ropes.values())
 
-    def _build(self, network: Network, infos: Sequence[VNodeInfo], compiler: Compiler) -> None:
-        edges, result = network.definition.edges, network.results[0]
-        own, needed = {info.node.id for info in infos}, network.upstream([result.node_id])
+    def _build(self, model: Model, infos: Sequence[VNodeInfo], compiler: Compiler) -> None:
+        edges, result = model.definition.edges, model.results[0]
+        own, needed = {info.node.id for info in infos}, model.upstream([result.node_id])
         sources = {
             info.node.id: [None if at is None else (edges[at].source, edges[at].source_slot) for at in info.in_edges]
             for info in infos
@@ -161,7 +161,7 @@ class Decoder:
         )
         """The activations that this pipeline stage gives to later ones."""
         results = self.leaving or ((result.node_id, result.slot_id),)
-        buffers = _Buffers(network, Counter((*read, *results)), compiler.tokens)
+        buffers = _Buffers(model, Counter((*read, *results)), compiler.tokens)
         self._inputs = [buffers.allocate(value) for value in self.entering]
         split, self._live = 0, [self._tokens, self._locations, *self._inputs]
         for info in infos:
@@ -276,8 +276,8 @@ class Decoder:
 class _Buffers:
     """Gives each activation a buffer [tokens, ..], whose memory is reused after the last of its ``readers`` has been compiled."""
 
-    def __init__(self, network: Network, readers: Mapping[Value, int], tokens: int) -> None:
-        self._network, self._readers, self._tokens = network, readers, tokens
+    def __init__(self, model: Model, readers: Mapping[Value, int], tokens: int) -> None:
+        self._model, self._readers, self._tokens = model, readers, tokens
         self._arrays: dict[Value, NDArray] = {}
         self._memory: dict[int, NDArray] = {}
         """The buffers in use, by address."""
@@ -289,7 +289,7 @@ class _Buffers:
         return self._arrays[value]
 
     def allocate(self, value: Value) -> NDArray:
-        spec = self._network.vnodes[value[0]].outputs[value[1]]
+        spec = self._model.vnodes[value[0]].outputs[value[1]]
         width, dtype = math.prod(spec.shape[1:]), "int64" if spec.dtype == "int64" else "float32"
         free = self._free[width, dtype]
         memory = free.pop() if free else aligned((self._tokens, width), dtype)
@@ -298,7 +298,7 @@ class _Buffers:
 
     def share(self, value: Value, memory: NDArray) -> NDArray:
         """Makes ``value`` a view of ``memory``."""
-        shape = self._network.vnodes[value[0]].outputs[value[1]].shape[1:]
+        shape = self._model.vnodes[value[0]].outputs[value[1]].shape[1:]
         self._arrays[value] = memory.reshape(self._tokens, *shape)
         self._pending[memory.ctypes.data] += self._readers.get(value, 0)
         return self._arrays[value]

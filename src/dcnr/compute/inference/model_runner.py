@@ -29,7 +29,7 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.inference_memory import KV_SLOTS, CacheCost, cache_cost, state_slots
 from dcnr.model.lora import lora_in
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.node_type import integer
 from dcnr.model.packed_base import packed_rewrites
 from dcnr.model.rewrite import SERVING, rewritten
@@ -79,7 +79,7 @@ class ModelRunner:
     """Number of slots of the KV cache at the start, which is the same in all stages."""
     stateful: bool = False
     """Whether a VNode of any stage has state per sequence, which cannot be truncated to a prefix."""
-    shared_base: Network | None = None
+    shared_base: Model | None = None
     """The model as in its file, if this is a base that replicas share."""
     vocabularies: dict[int, int] = field(default_factory=dict)
     """The :attr:`vocabulary` of each replica that shares the base, by its number."""
@@ -139,7 +139,7 @@ class ModelRunner:
 class StoredModel:
     """The weight files of the replica with these ``settings``. ``written``: its model as in its file."""
 
-    def __init__(self, written: Network, settings: dict[str, Any]) -> None:
+    def __init__(self, written: Model, settings: dict[str, Any]) -> None:
         self._written, self._settings = written, settings
         self._trained = trained = rewritten(written, settings["rewrites"])
         self._merged = trained if trained.merges_adapters else None
@@ -168,25 +168,25 @@ class StoredModel:
 
 
 def load(
-    written: Network,
+    written: Model,
     settings: dict[str, Any],
     backend: Backend,
     on_progress: Callable[[float], None] = lambda share: None,
 ) -> ModelRunner:
     """Loads the model ``written`` (as in its file) with the PNode's ``settings``. ``on_progress`` gets the share of packed weights."""
-    network, precision = rewritten(written, SERVING), settings["precision"]
+    model, precision = rewritten(written, SERVING), settings["precision"]
     stages, stage = settings["parts"], settings["part"]
-    infos = served_vnodes(network, stages[stage] if stages else None)
+    infos = served_vnodes(model, stages[stage] if stages else None)
     vnodes, shared = [info.node.id for info in infos], settings.get("shared", False)
-    backend, own_class = prepared_backend(network, infos, precision, backend)
-    cost, stateful = cache_cost(network, precision, vnodes), cache_cost(network, precision).sequence > 0
+    backend, own_class = prepared_backend(model, infos, precision, backend)
+    cost, stateful = cache_cost(model, precision, vnodes), cache_cost(model, precision).sequence > 0
     kv_tokens = settings["positions"] or cost.tokens(settings["cache_bytes"])
     # The decoder only reserves addresses, so it gets those for the largest size at once.
     most_kv_tokens = max(kv_tokens, cost.tokens(settings.get("most_cache_bytes", 0)))
     stored = StoredModel(written, settings)
     build = partial(
         Decoder,
-        network,
+        model,
         stored.weights,
         vnodes=vnodes,
         precision=precision,
@@ -200,8 +200,8 @@ def load(
     )
     decoder = UnloadableDecoder(build) if settings.get("gpu") else build()
     if not shared:
-        decoder.add_adapter(0, stored.adapter(network.vnodes.keys() - vnodes))
-    vocabulary, embedded = vocabulary_sizes(network, 0 if shared else settings["vocabulary"])
+        decoder.add_adapter(0, stored.adapter(model.vnodes.keys() - vnodes))
+    vocabulary, embedded = vocabulary_sizes(model, 0 if shared else settings["vocabulary"])
     return ModelRunner(
         decoder=decoder,
         serving_class=own_class,
@@ -212,8 +212,8 @@ def load(
         prompt_vocabulary=embedded,
         stages=max(len(stages), 1),
         stage=stage,
-        passed_on=_crossing(network, stages, stage + 1),
-        row_bytes=max(_row_bytes(network, _crossing(network, stages, cut)) for cut in range(len(stages) + 1)),
+        passed_on=_crossing(model, stages, stage + 1),
+        row_bytes=max(_row_bytes(model, _crossing(model, stages, cut)) for cut in range(len(stages) + 1)),
         slots=_slots_for(kv_tokens, stateful=stateful),
         stateful=stateful,
         shared_base=written if shared else None,
@@ -224,38 +224,36 @@ def _slots_for(kv_tokens: int, *, stateful: bool) -> int:
     return state_slots(kv_tokens) if stateful else KV_SLOTS
 
 
-def prepared_backend(
-    network: Network, infos: Sequence[VNodeInfo], precision: str, given: Backend
-) -> tuple[Backend, str]:
+def prepared_backend(model: Model, infos: Sequence[VNodeInfo], precision: str, given: Backend) -> tuple[Backend, str]:
     """Returns the tested backend for the served VNodes ``infos``, and its serving class. Loads torch if they need it."""
-    backend, numeric_class = backend_for(network, given), ""
-    if network.gguf and backend.target is None:
+    backend, numeric_class = backend_for(model, given), ""
+    if model.gguf and backend.target is None:
         raise ComputeError(f"GGUF weights need the native kernels, which cannot be used here: {backend.fallback}")
     if backend != given:
         logger.warning("the native kernels are not used for this model: %s", backend.fallback)
     if backend.target is None or any(runs_in_torch(info, backend) for info in infos):
         numeric_class = _load_torch(backend)
-    return backend, serving_class(network, precision, backend, numeric_class)
+    return backend, serving_class(model, precision, backend, numeric_class)
 
 
-def vocabulary_sizes(network: Network, tokenizer_size: int) -> tuple[int, int]:
+def vocabulary_sizes(model: Model, tokenizer_size: int) -> tuple[int, int]:
     """The numbers of token ids that may be sampled, and that a prompt may contain. ``tokenizer_size``: 0 = unknown."""
-    result = network.results[0]
-    logits = network.vnodes[result.node_id].outputs[result.slot_id].shape[-1]
-    embedded = min(integer(node.config, "vocab_size") for node in network.definition.nodes if node.type == "embedder")
+    result = model.results[0]
+    logits = model.vnodes[result.node_id].outputs[result.slot_id].shape[-1]
+    embedded = min(integer(node.config, "vocab_size") for node in model.definition.nodes if node.type == "embedder")
     return min(tokenizer_size or logits, logits, embedded), embedded
 
 
-def _crossing(network: Network, stages: Sequence[Sequence[VNodeId]], cut: int) -> frozenset[Value]:
+def _crossing(model: Model, stages: Sequence[Sequence[VNodeId]], cut: int) -> frozenset[Value]:
     """The activations that the stages before number ``cut`` compute for the others."""
     earlier, later = (set(itertools.chain(*side)) for side in (stages[:cut], stages[cut:]))
     return frozenset(
-        (e.source, e.source_slot) for e in network.definition.edges if e.source in earlier and e.target in later
+        (e.source, e.source_slot) for e in model.definition.edges if e.source in earlier and e.target in later
     )
 
 
-def _row_bytes(network: Network, values: Collection[Value]) -> int:
-    return sum(4 * math.prod(network.vnodes[vnode].outputs[slot].shape[1:]) for vnode, slot in values)
+def _row_bytes(model: Model, values: Collection[Value]) -> int:
+    return sum(4 * math.prod(model.vnodes[vnode].outputs[slot].shape[1:]) for vnode, slot in values)
 
 
 def _load_torch(backend: Backend) -> str:
@@ -268,6 +266,6 @@ def _load_torch(backend: Backend) -> str:
     return measure(threads)[0]
 
 
-def threads_for(written: Network, most: int) -> int:
+def threads_for(written: Model, most: int) -> int:
     """The number of threads with which a model is served: fewer than ``most`` for a small one. It influences only the bits of torch."""
     return min(most, 1 + written.active_parameter_count // LIMITS.parameters_per_serving_thread)

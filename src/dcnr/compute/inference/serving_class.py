@@ -21,7 +21,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.declarations import BASE_KERNELS
 from dcnr.model.kv_cache_support import further_families
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.requests import Sampling
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 
@@ -50,21 +50,21 @@ def find_backend(precision: str, threads: int, target: str = NATIVE) -> Backend:
         )
 
 
-def backend_for(network: Network, backend: Backend) -> Backend:
+def backend_for(model: Model, backend: Backend) -> Backend:
     """Returns ``backend`` if a model's further kernel families and tensor types compute their known answers too, or else the fallback."""
-    if backend.target is not None and (reason := why_wrong(network.tensor_types, backend.target, training=False)):
+    if backend.target is not None and (reason := why_wrong(model.tensor_types, backend.target, training=False)):
         return Backend(target=None, threads=backend.threads, fallback=reason)
-    for name in further_families(served_vnodes(network, None)):
+    for name in further_families(served_vnodes(model, None)):
         backend = _tested(backend, name, _EXACT)
     return backend
 
 
-def serving_class(network: Network, precision: str, backend: Backend, numeric_class: str = "") -> str:
+def serving_class(model: Model, precision: str, backend: Backend, numeric_class: str = "") -> str:
     """The serving class of a process that computes a model or a stage of it: it names only the kernel families that the model uses.
 
     ``numeric_class``: that of the process's torch, if a VNode runs there, whose bits depend on the CPU.
     """
-    facts = [_expected(name, precision) for name in (BASE_KERNELS, *further_families(served_vnodes(network, None)))]
+    facts = [_expected(name, precision) for name in (BASE_KERNELS, *further_families(served_vnodes(model, None)))]
     if numeric_class:
         facts += str(backend.target is None), numeric_class
     return facts[0] if len(facts) == 1 else hashlib.sha256(" ".join(facts).encode()).hexdigest()[:12]
@@ -94,16 +94,14 @@ def known_answer(precision: str, backend: Backend, family: str = BASE_KERNELS) -
     return digest_of(analyse(graph.definition()), precision, backend, _CHUNKS)
 
 
-def digest_of(network: Network, precision: str, backend: Backend, chunks: tuple[int, ...]) -> str:
+def digest_of(model: Model, precision: str, backend: Backend, chunks: tuple[int, ...]) -> str:
     """Hashes a model's logits, sampled tokens and logprobs for fixed weights and tokens, which are computed in the given chunks."""
-    return decoder_digest(
-        Decoder(network, fixed_weights(network), precision=precision, backend=backend, slots=1), chunks
-    )
+    return decoder_digest(Decoder(model, fixed_weights(model), precision=precision, backend=backend, slots=1), chunks)
 
 
-def fixed_weights(network: Network) -> dict[str, NDArray]:
+def fixed_weights(model: Model) -> dict[str, NDArray]:
     """The weights with which :func:`digest_of` computes a model."""
-    specs = [(f"{vnode}.{spec.name}", spec.shape) for vnode, info in network.vnodes.items() for spec in info.parameters]
+    specs = [(f"{vnode}.{spec.name}", spec.shape) for vnode, info in model.vnodes.items() for spec in info.parameters]
     return {key: _fixed(shape, seed) for seed, (key, shape) in enumerate(specs)}
 
 

@@ -16,7 +16,7 @@ from dcnr.compute.kernels.matrix import Parameter, Typed
 from dcnr.compute.kernels.packing import CacheFile
 from dcnr.ids import VNodeId
 from dcnr.model import state_format
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.packed_base import packed_name
 from dcnr.model.rewrite import as_nodes
@@ -48,10 +48,10 @@ class StoredWeights(Mapping[str, Parameter]):
     """A model's weights by ``<node id>.<name>``, with the ids of the model file and LoRA adapters merged into their layers. Reading from
     unusable files raises ``ValueError`` or ``OSError``."""
 
-    def __init__(self, trained: Network, files: Mapping[VNodeId, WeightFile]) -> None:
+    def __init__(self, trained: Model, files: Mapping[VNodeId, WeightFile]) -> None:
         """``trained``: the rewritten model to whose VNodes the files belong."""
         assert not (trained.adapters and trained.gguf), "merging an adapter would round GGUF weights again"
-        self._network, self._files = trained, files
+        self._model, self._files = trained, files
         self._parameters: dict[str, Parameter] = {}
         self._located: dict[VNodeId, state_format.Located] = {}
         self._factors: tuple[VNodeId | None, Mapping[str, Array]] = None, {}
@@ -80,9 +80,9 @@ class StoredWeights(Mapping[str, Parameter]):
 
     def _read_merged(self, vnode: VNodeId, spec: ParameterSpec, first: int, end: int) -> Array:
         """Merges only these rows, because a whole layer in float32 takes several times the memory of its packed form."""
-        adapter = self._network.adapters[vnode]
+        adapter = self._model.adapters[vnode]
         if self._factors[0] != vnode:
-            specs = self._network.vnodes[adapter.vnode].parameters
+            specs = self._model.vnodes[adapter.vnode].parameters
             self._factors = vnode, {each.name: self._read(adapter.vnode, each, 0, each.shape[0]) for each in specs}
         layer, factors, parts = {spec.name: self._read(vnode, spec, first, end)}, dict(self._factors[1]), []
         for part in adapter.parts:
@@ -116,7 +116,7 @@ class StoredWeights(Mapping[str, Parameter]):
         file = self._file(vnode)
         size_bytes = Path(file).stat().st_size if isinstance(file, str) else len(file)
         begin = _elements(file, "u1", min(size_bytes, state_format.HEADER_BYTES_MOST), 0)
-        return state_format.locate_weights(begin.data, size_bytes, self._network.vnodes[vnode].parameters)
+        return state_format.locate_weights(begin.data, size_bytes, self._model.vnodes[vnode].parameters)
 
 
 def _elements(file: str | bytes, dtype: str, count: int, offset: int) -> Array:
@@ -126,7 +126,7 @@ def _elements(file: str | bytes, dtype: str, count: int, offset: int) -> Array:
 
 
 def packed_file(
-    written: Network, rewrites: Sequence[str], files: Mapping[VNodeId, WeightFile], vnodes: Sequence[str], precision: str, folder: Path,
+    written: Model, rewrites: Sequence[str], files: Mapping[VNodeId, WeightFile], vnodes: Sequence[str], precision: str, folder: Path,
     most_bytes: float,
 ) -> CacheFile:  # fmt: skip
     """The cache file of the packed weights of ``vnodes`` or of one matrix

@@ -21,7 +21,7 @@ from dcnr.compute.kernels.packing import Section, load_sections, pack
 from dcnr.ids import VNodeId
 from dcnr.model.audit_memory import Blocks
 from dcnr.model.inference_memory import KV_PAGE
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.rewrite import SERVING, rewritten
 
 _READ_BYTES: Final = 1 << 20
@@ -30,18 +30,16 @@ _READ_BYTES: Final = 1 << 20
 class StreamedModel:
     """The model ``written`` (as in its file), with the ``settings`` of :func:`~dcnr.compute.inference.model_runner.load`."""
 
-    def __init__(self, written: Network, settings: dict[str, Any], backend: Backend) -> None:
+    def __init__(self, written: Model, settings: dict[str, Any], backend: Backend) -> None:
         self._stored, self._precision = StoredModel(written, settings), settings["precision"]
-        self.network = network = rewritten(written, SERVING)
-        self.blocks = Blocks(network, self._precision)
-        self.backend, self.serving_class = prepared_backend(
-            network, served_vnodes(network, None), self._precision, backend
-        )
-        self.vocabulary, self.prompt_vocabulary = vocabulary_sizes(network, settings["vocabulary"])
+        self.model = model = rewritten(written, SERVING)
+        self.blocks = Blocks(model, self._precision)
+        self.backend, self.serving_class = prepared_backend(model, served_vnodes(model, None), self._precision, backend)
+        self.vocabulary, self.prompt_vocabulary = vocabulary_sizes(model, settings["vocabulary"])
         self._sections: dict[str, Section] = {}
 
     def _sources(self, vnodes: Sequence[VNodeId]) -> dict[str, list[Parameter]]:
-        return Weights(self.network, self._stored.weights).matrices(self.network.vnodes[vnode] for vnode in vnodes)
+        return Weights(self.model, self._stored.weights).matrices(self.model.vnodes[vnode] for vnode in vnodes)
 
     def pack(self, on_progress: Callable[[float], None] = lambda share: None) -> None:
         """Finds or writes the packed file. If the disk or its limit has no room for it, as many matrices as fit get a file each, and the
@@ -77,7 +75,7 @@ class StreamedModel:
         """Compiles a block."""
         matrices = {key: self._matrix(key, parts) for key, parts in self._sources(vnodes).items()}
         decoder = Decoder(
-            self.network,
+            self.model,
             self._stored.weights,
             vnodes=vnodes,
             precision=self._precision,
@@ -86,7 +84,7 @@ class StreamedModel:
             kv_tokens=kv_tokens,
             matrices=matrices,
         )
-        decoder.add_adapter(0, self._stored.adapter(self.network.vnodes.keys() - vnodes))
+        decoder.add_adapter(0, self._stored.adapter(self.model.vnodes.keys() - vnodes))
         return decoder
 
     def logits(

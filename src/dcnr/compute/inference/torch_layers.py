@@ -20,7 +20,7 @@ from dcnr.compute.kernels.binding import ROWS, Kernel, NDArray
 from dcnr.compute.kernels.matrix import Matrix
 from dcnr.compute.library import LIBRARY
 from dcnr.model.catalogue.experts import feed_forward, route
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 from dcnr.model.node_type import Call, Tensors
 from dcnr.model.types import CATALOGUE
 from dcnr.model.weight_formats import GROUP, PANEL

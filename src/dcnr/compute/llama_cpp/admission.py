@@ -22,7 +22,7 @@ from dcnr.compute.llama_cpp.process import GpuProcess
 from dcnr.errors import ComputeError
 from dcnr.model.gpu_memory import GPU_STEP_TOKENS, gpu_memory
 from dcnr.model.inference_memory import state_slots
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.rewrite import SERVING, rewritten
 
 RACE_VARIABLE: Final = "DCNR_GPU_RACE"
@@ -55,7 +55,7 @@ class GpuModel:
     times: StepTimes
     """The speed of the replica that was admitted last, with its adapter. Before that, the speed without an adapter."""
 
-    def __init__(self, written: Network, exact: ModelRunner, process: GpuProcess, device: str) -> None:
+    def __init__(self, written: Model, exact: ModelRunner, process: GpuProcess, device: str) -> None:
         """``written``: the model as in its file. ``exact``: the same model on the CPU, whose weights are not used."""
         self._written, self._exact, self.process = written, exact, process
         self.device = process.open(device)

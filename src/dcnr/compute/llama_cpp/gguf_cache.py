@@ -19,14 +19,12 @@ from dcnr.compute.kernels.binding import NDArray
 from dcnr.errors import ComputeError, InvalidData, InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model.lora import INT8
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.weight_formats import GGUF_COPY
 
 
-def model_file(
-    written: Network, settings: dict[str, Any], make_room: Callable[[int], bool] = lambda size: True
-) -> Path:
+def model_file(written: Model, settings: dict[str, Any], make_room: Callable[[int], bool] = lambda size: True) -> Path:
     """Returns the GGUF file of a model, which lies beside its packed weights, and writes it if it is missing. int8 weights become Q8_0.
 
     ``settings``: as for :func:`~dcnr.compute.inference.model_runner.load`. ``make_room`` returns whether the limits of cache and disk allow a size.
@@ -50,7 +48,7 @@ def model_file(
 
 
 @contextmanager
-def adapter_file(written: Network, settings: dict[str, Any]) -> Iterator[Path | None]:
+def adapter_file(written: Model, settings: dict[str, Any]) -> Iterator[Path | None]:
     """Yields a temporary GGUF file with a replica's unmerged adapter; ``None`` = it has none. Raises :class:`ComputeError`."""
     stored = StoredModel(written, settings)
 

@@ -57,29 +57,29 @@ class ChatRows:
 
 def read_chat_data(
     source: str | Path | Iterable[Any],
-    model: ModelFiles,
+    files: ModelFiles,
     columns: Mapping[str, str],
     context: int,
     split: float | None,
     progress: Progress,
 ) -> ChatData:
     """Tokenizes files, records or tables, and logs how they were read. Raises :class:`~dcnr.errors.InvalidData` with the place of a fault."""
-    network, notes = sized(model.network, context), dict[str, str]()
+    model, notes = sized(files.model, context), dict[str, str]()
     read = partial(read_conversations, columns=columns, notes=notes)
     with as_paths(source) as given, open_sources(()).as_files(given, progress) as paths:
         prepared = prepare_chats(
             read(data_files(paths.train)),
             validation=read(data_files(paths.validation)) if paths.validation else None,
             name=paths.name or default_name(given[0]),
-            tokenizer_data=model.tokenizer,
-            release=model,
-            context=declared_length(network.definition),
-            positions=positions(network),
+            tokenizer_data=files.tokenizer,
+            release=files,
+            context=declared_length(model.definition),
+            positions=positions(model),
             split=split,
             notes=notes,
             progress=progress,
         )
-    obvious = ("kind", "chat template") if model.chat_template else ("kind",)
+    obvious = ("kind", "chat template") if files.chat_template else ("kind",)
     for heading, text in prepared.understood.items():
         if heading not in obvious:
             logger.warning("%s: %s", heading, with_row_indices(text, source, given))

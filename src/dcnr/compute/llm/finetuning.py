@@ -76,14 +76,14 @@ def finetune(
 ) -> FinetuneOutput:
     """Trains an adapter, or that of ``files`` further, and writes it into ``folder`` for ``peft``."""
     recipe = fitted(chosen.recipe(DataSize.of(data.manifest, 0)), data.manifest)
-    context_of(files.network, data.manifest, recipe)
+    context_of(files.model, data.manifest, recipe)
     assert recipe.lora is not None
     needed_bytes = (
-        adapter_bytes(files.network, recipe.lora, files, files.tokenizer) + len(files.tokenizer) + _SMALL_FILES_BYTES
+        adapter_bytes(files.model, recipe.lora, files, files.tokenizer) + len(files.tokenizer) + _SMALL_FILES_BYTES
     )
     with _reserved_space(folder, needed_bytes):
         update(0, recipe.steps, "loading the weights")
-        trainer = Trainer(files.network, recipe, ChatRows(data, "train"), engines=int8_engines(threads))
+        trainer = Trainer(files.model, recipe, ChatRows(data, "train"), engines=int8_engines(threads))
         trainer.load_weights(_StateObjects(files))
         trainer.spare_bytes = int(_ACTIVATIONS_SHARE * available_bytes())
         losses = _train(trainer, update)
@@ -102,7 +102,7 @@ class _StateObjects(Mapping[VNodeId, bytes]):
         self._files, self._vnodes = files, [*files.holders, *files.adapters]
 
     def __getitem__(self, vnode: VNodeId) -> bytes:
-        return self._files.object_of(vnode) if vnode in self._files.network.vnodes else self._files.adapters[vnode]
+        return self._files.object_of(vnode) if vnode in self._files.model.vnodes else self._files.adapters[vnode]
 
     def __iter__(self) -> Iterator[VNodeId]:
         return iter(self._vnodes)
@@ -189,7 +189,7 @@ def _save(trainer: Trainer, files: ModelFiles, data: ChatData, output_dir: str |
     recipe, weights = trainer.recipe, trainer.state_dict()
 
     def parameters_of(vnode: VNodeId) -> dict[str, NDArray]:
-        return {spec.name: weights[f"{vnode}.{spec.name}"] for spec in trainer.network.vnodes[vnode].parameters}
+        return {spec.name: weights[f"{vnode}.{spec.name}"] for spec in trainer.model.vnodes[vnode].parameters}
 
     origin: dict[str, str | int] = {
         **derived_origin(files, adapter=False),
@@ -201,7 +201,7 @@ def _save(trainer: Trainer, files: ModelFiles, data: ChatData, output_dir: str |
     }
     write_adapter(
         folder,
-        files.network.definition,
+        files.model.definition,
         parameters_of,
         Provenance(name=folder.name, origin=origin, lora=recipe.lora, base=files),
         tokenizer=files.tokenizer,

@@ -21,7 +21,7 @@ from dcnr.compute.llama_cpp.process import GpuProcess
 from dcnr.compute.llm.async_engine import AsyncEngine
 from dcnr.errors import ComputeError
 from dcnr.model.inference_memory import KV_PAGE
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.requests import Answered, Ask
 
 logger = logging.getLogger(__name__)
@@ -56,7 +56,7 @@ class LocalGpuEngine:
                 yield chunk
 
 
-def admit_model(written: Network, settings: dict[str, Any], exact: ModelRunner, device: str) -> GpuModel | None:
+def admit_model(written: Model, settings: dict[str, Any], exact: ModelRunner, device: str) -> GpuModel | None:
     """Loads a model on the GPU ``device``; ``None`` = it may not serve there, for a reason that is logged."""
     process = None
     try:

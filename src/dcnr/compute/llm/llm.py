@@ -101,7 +101,7 @@ class LLM:
         self._threads = threads or physical_cores()
         self._templates, self._grammars = ChatTemplates(), GrammarSandbox(LIMITS, LIMITS.grammar_cpu_s)
         self._loader = ModelLoader(
-            self._base.network, _WEIGHT_FORMATS[dtype], max_model_len, self._threads, self._templates, device
+            self._base.model, _WEIGHT_FORMATS[dtype], max_model_len, self._threads, self._templates, device
         )
         self._loaded: dict[str, LocalModel] = {}
         """The model itself under ``_OWN``, and the adapter that was used last under the version of its files."""

@@ -27,7 +27,7 @@ from dcnr.errors import Unavailable, UsageError
 from dcnr.model.inference_memory import kv_capacity, memory
 from dcnr.model.kv_cache_support import precision_for
 from dcnr.model.lora import as_unmerged
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ class ModelLoader:
 
     def __init__(
         self,
-        written: Network,
+        written: Model,
         precision: str,
         max_model_len: int | None,
         threads: int,
@@ -85,7 +85,7 @@ class ModelLoader:
         if backend.target is None:
             raise Unavailable(f"the native kernels cannot be used here: {backend.fallback}")
         files.check_unchanged()
-        written = files.network
+        written = files.model
         kv_tokens = self._needs.cache.tokens(self._needs.cache_bytes(available_bytes()))
         rewrites = _rewrites(files)
         # Caching merged weights would take the size of the model for each adapter.
@@ -126,9 +126,9 @@ class ModelLoader:
                 "rewrites": as_unmerged(_rewrites(files)),
                 "precision": self._precision,
                 "vocabulary": exact.vocabulary,
-                "packed_folder": packed_folder(files.network.definition.name, files.base.paths, files.version),
+                "packed_folder": packed_folder(files.model.definition.name, files.base.paths, files.version),
             }
-            model = admit_model(files.network, settings, exact, self._device)
+            model = admit_model(files.model, settings, exact, self._device)
         return None if model is None else LocalGpuEngine(model, engine, tokenizer)
 
 

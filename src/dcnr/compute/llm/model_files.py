@@ -22,7 +22,7 @@ from dcnr.compute.llm.cache import version_of
 from dcnr.errors import InvalidData, Unavailable, UnknownName, UsageError
 from dcnr.ids import VNodeId
 from dcnr.model.lora import LoRA
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.release_metadata import is_unmerged
 
 if TYPE_CHECKING:
@@ -55,17 +55,17 @@ class ModelFiles:
     base_id: str = ""
 
     @property
-    def network(self) -> Network:
-        return self.base.network
+    def model(self) -> Model:
+        return self.base.model
 
     @property
     def holders(self) -> list[VNodeId]:
         """The VNodes of the base that have parameters."""
-        return [vnode for vnode, info in self.network.vnodes.items() if info.parameters]
+        return [vnode for vnode, info in self.model.vnodes.items() if info.parameters]
 
     def with_adapter(self, adapter: AdapterFolder) -> ModelFiles:
         """Returns this base with an adapter, which may bring its own chat template. Raises :class:`InvalidData` if it does not fit."""
-        lora, fitted = adapter.fitted(self, self.network.definition, self.tokenizer)
+        lora, fitted = adapter.fitted(self, self.model.definition, self.tokenizer)
         return replace(
             self,
             lora=lora,

@@ -12,7 +12,7 @@ from dcnr.compute.kernels.adapters import RANK_BLOCK
 from dcnr.compute.kernels.binding import NDArray, aligned
 from dcnr.ids import VNodeId
 from dcnr.model.int8_blocks import blocks_of, has_large_adapter
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 
 Adapters = Mapping[VNodeId, Mapping[str, NDArray]]
 """An array [rank, width] for each LoRA matrix, by adapter VNode and parameter name."""
@@ -24,10 +24,10 @@ class AdapterBuffers:
     One *bank* of them is loaded at a time. A small adapter is one bank. A large one has a bank for each block, and those share their buffers.
     """
 
-    def __init__(self, network: Network, segment: Segment) -> None:
-        assert network.lora is not None
-        self._rank, self._scale = network.lora.rank, np.float32(network.lora.scale)
-        self._large = has_large_adapter(network)
+    def __init__(self, model: Model, segment: Segment) -> None:
+        assert model.lora is not None
+        self._rank, self._scale = model.lora.rank, np.float32(model.lora.scale)
+        self._large = has_large_adapter(model)
         self._banks = defaultdict[int, dict[VNodeId, dict[str, LoRAFactor]]](dict)
         self._loaded: dict[VNodeId, Mapping[str, NDArray]] = {}
         self._of_width = defaultdict[int, list[LoRAFactor]](list)
@@ -35,11 +35,11 @@ class AdapterBuffers:
         """The number of buffers that each bank uses of each width."""
         self.pairs: dict[VNodeId, list[LoRAPair]] = {}
         """The matrices by the layer that they adapt."""
-        for index, block in enumerate(blocks_of(network, segment.vnodes)):
+        for index, block in enumerate(blocks_of(model, segment.vnodes)):
             bank = self.bank_of(index)
-            for layer in filter(network.adapters.__contains__, block.vnodes):
-                adapter = network.adapters[layer]
-                own = {spec.name: self._take(bank, spec.shape[1]) for spec in network.vnodes[adapter.vnode].parameters}
+            for layer in filter(model.adapters.__contains__, block.vnodes):
+                adapter = model.adapters[layer]
+                own = {spec.name: self._take(bank, spec.shape[1]) for spec in model.vnodes[adapter.vnode].parameters}
                 self._banks[bank][adapter.vnode] = own
                 self.pairs[layer] = [
                     LoRAPair(part.matrix, part.first, own[part.a], own[part.b]) for part in adapter.parts

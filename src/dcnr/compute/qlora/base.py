@@ -20,7 +20,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.int8_base import FUSED_HEAD
 from dcnr.model.kv_cache_support import matrices_of, precision_for
 from dcnr.model.lora import INT8
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.packed_base import packed_rewrites, packed_vnodes, served_form
 
 
@@ -28,7 +28,7 @@ from dcnr.model.packed_base import packed_rewrites, packed_vnodes, served_form
 class FrozenBase:
     """The weights of some or all frozen VNodes of ``network``. Loading raises :class:`ComputeError` if they are unusable."""
 
-    network: Network
+    model: Model
     matrices: dict[str, Matrix] = field(default_factory=dict)
     """The packed matrices, keyed as :attr:`dcnr.compute.inference.compiler.Compiler.matrices`."""
     others: dict[str, NDArray] = field(default_factory=dict)
@@ -38,25 +38,23 @@ class FrozenBase:
     """The weight format of the matrices."""
 
     def __post_init__(self) -> None:
-        self.precision = precision_for(self.network, INT8)
+        self.precision = precision_for(self.model, INT8)
 
     @staticmethod
-    def mapped(
-        written: Network, network: Network, files: Mapping[VNodeId, str], most_bytes: float = math.inf
-    ) -> FrozenBase:
+    def mapped(written: Model, model: Model, files: Mapping[VNodeId, str], most_bytes: float = math.inf) -> FrozenBase:
         """Maps the packed weights of the VNodes that have ``files`` in the weight cache. With all, it is the file that serves the base.
 
         ``written``: the model as in its file. ``most_bytes``: the largest file that may be written; a larger one stays in memory.
         """
-        base = FrozenBase(network)
+        base = FrozenBase(model)
         if not files:
             return base
-        served, whole = served_form(written, network), files.keys() == network.frozen
+        served, whole = served_form(written, model), files.keys() == model.frozen
         vnodes = [vnode for vnode in packed_vnodes(served) if whole or vnode in files]
         folder = Path(next(iter(files.values()))).parent
         cache = packed_file(written, packed_rewrites(written), files, vnodes, base.precision, folder, most_bytes)
         with _refusing():
-            stored = StoredWeights(replace(network, adapters={}), files)
+            stored = StoredWeights(replace(model, adapters={}), files)
             sources = Weights(served, stored).matrices(served.vnodes[vnode] for vnode in vnodes)
             base.matrices.update(load_matrices(sources, base.precision, cache))
             for vnode in files:
@@ -64,9 +62,9 @@ class FrozenBase:
         return base
 
     @staticmethod
-    def joined(network: Network, bases: Iterable[FrozenBase]) -> FrozenBase:
+    def joined(model: Model, bases: Iterable[FrozenBase]) -> FrozenBase:
         """Returns the weights of several bases, without a copy."""
-        joined = FrozenBase(network)
+        joined = FrozenBase(model)
         for base in bases:
             joined.matrices |= base.matrices
             joined.others |= base.others
@@ -75,14 +73,14 @@ class FrozenBase:
     def add(self, vnode: VNodeId, source: bytes | None, seed: int = 0) -> None:
         """Packs a VNode's state object in this process's memory; ``None`` = weights that follow from ``seed``."""
         if source is None:
-            specs = self.network.vnodes[vnode].parameters
+            specs = self.model.vnodes[vnode].parameters
             source = StateObject({f"param.{spec.name}": initial(spec, seed, vnode) for spec in specs})[:]
         with _refusing(vnode):
-            self._complete(vnode, StoredWeights(replace(self.network, adapters={}), {vnode: source}))
+            self._complete(vnode, StoredWeights(replace(self.model, adapters={}), {vnode: source}))
 
     def _complete(self, vnode: VNodeId, parameters: Mapping[str, Parameter]) -> None:
         """Reads all parameters of a VNode that are not packed yet."""
-        info, weights = self.network.vnodes[vnode], Weights(self.network, parameters)
+        info, weights = self.model.vnodes[vnode], Weights(self.model, parameters)
         matrices = (("weight",),) if info.node.type == FUSED_HEAD else matrices_of(info)
         own = [spec.name for spec in info.parameters]
         for names in matrices:

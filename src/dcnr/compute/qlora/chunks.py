@@ -12,7 +12,7 @@ from dcnr.compute.kernels.language import LANES
 from dcnr.compute.kernels.program import Operation, programs
 from dcnr.compute.qlora.groups import GroupCompiler, recomputation
 from dcnr.model.int8_blocks import CHUNK_TOKENS, border_edges
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 
 _Copies = Sequence[tuple[NDArray, NDArray]]
 """Pairs of the buffer of a tensor for all tokens, and its buffer for a chunk."""

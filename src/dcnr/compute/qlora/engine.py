@@ -21,7 +21,7 @@ from dcnr.compute.training.tensors import Tensor
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -36,28 +36,28 @@ class _Packed:
 class KernelEngine:
     """Packs frozen weights and makes programs, which share one workspace."""
 
-    def __init__(self, backend: Backend, check: Callable[[Network], None] = lambda network: None) -> None:
+    def __init__(self, backend: Backend, check: Callable[[Model], None] = lambda network: None) -> None:
         """``check`` raises :class:`ComputeError` for a model that this machine must not compute."""
         self._workspace, self._check = Workspace(backend), check
         self._mapped: WeakValueDictionary[Hashable, _Packed] = WeakValueDictionary()
 
-    def program(self, network: Network, segment: Segment) -> _Program:
-        self._check(network)
-        return _Program(network, segment, self._workspace)
+    def program(self, model: Model, segment: Segment) -> _Program:
+        self._check(model)
+        return _Program(model, segment, self._workspace)
 
-    def packed(self, network: Network, vnode: VNodeId, source: bytes | None, seed: int) -> _Packed:
-        base = FrozenBase(network)
+    def packed(self, model: Model, vnode: VNodeId, source: bytes | None, seed: int) -> _Packed:
+        base = FrozenBase(model)
         base.add(vnode, source, seed)
         return _Packed(base=base)
 
     def held(self, weights: Mapping[str, Tensor]) -> Mapping[str, Tensor]:
         return weights
 
-    def mapped(self, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> _Packed:
-        key = network.id, network.rewrites, frozenset(files.items())
+    def mapped(self, model: Model, files: Mapping[VNodeId, str], most_bytes: float) -> _Packed:
+        key = model.id, model.rewrites, frozenset(files.items())
         if (packed := self._mapped.get(key)) is None:
-            assert network.written is not None
-            base = FrozenBase.mapped(analyse(network.written), network, files, most_bytes)
+            assert model.written is not None
+            base = FrozenBase.mapped(analyse(model.written), model, files, most_bytes)
             packed = self._mapped[key] = _Packed(base=base)
         return packed
 
@@ -65,19 +65,19 @@ class KernelEngine:
 class _Program:
     """A segment's :class:`~dcnr.compute.training.program.Program`. Its kernel calls are bound to the frozen weights of the first pass with them."""
 
-    def __init__(self, network: Network, segment: Segment, workspace: Workspace) -> None:
-        self._network, self._segment, self._workspace = network, segment, workspace
-        self._frozen = [vnode for vnode in segment.states if vnode in network.frozen]
-        self._adapters = [vnode for vnode in segment.states if vnode not in network.frozen]
-        self._no_weights = _Packed(base=FrozenBase(network))
+    def __init__(self, model: Model, segment: Segment, workspace: Workspace) -> None:
+        self._model, self._segment, self._workspace = model, segment, workspace
+        self._frozen = [vnode for vnode in segment.states if vnode in model.frozen]
+        self._adapters = [vnode for vnode in segment.states if vnode not in model.frozen]
+        self._no_weights = _Packed(base=FrozenBase(model))
 
     def _bound(self, parameters: Parameters) -> KernelProgram:
         first, *others = dict.fromkeys(parameters[vnode].packed for vnode in self._frozen) or [self._no_weights]
-        key = self._network.rewrites, self._segment, *others
+        key = self._model.rewrites, self._segment, *others
         with first.lock:
             if key not in first.programs:
-                base = FrozenBase.joined(self._network, [each.base for each in (first, *others)])
-                first.programs[key] = KernelProgram(self._network, self._segment, base, self._workspace)
+                base = FrozenBase.joined(self._model, [each.base for each in (first, *others)])
+                first.programs[key] = KernelProgram(self._model, self._segment, base, self._workspace)
         program: KernelProgram = first.programs[key]
         return program
 

@@ -10,7 +10,7 @@ from dcnr.errors import ComputeError, DCNRError
 from dcnr.model.declarations import BASE_KERNELS
 from dcnr.model.int8_base import INT8_CLASS, NO_KERNELS
 from dcnr.model.kv_cache_support import further_families
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 
 
 def int8_engines(threads: int, target_name: str = NATIVE) -> Engines:
@@ -31,8 +31,8 @@ def _tested_engine(threads: int, target_name: str) -> Engine:
     def digest_of(family: str) -> str:
         return known_answer(KernelEngine(backend), family)
 
-    def check(network: Network) -> None:
-        for family in further_families(network.vnodes.values()):
+    def check(model: Model) -> None:
+        for family in further_families(model.vnodes.values()):
             found = digest_of(family)[:12]
             expected = kernel_family(family).training_answer
             if found != expected:

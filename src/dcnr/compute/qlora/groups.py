@@ -19,7 +19,7 @@ from dcnr.compute.kernels.program import Operation
 from dcnr.compute.qlora.compiler import Pool, TrainingCompiler
 from dcnr.compute.training.philox import dropout_kept
 from dcnr.ids import VNodeId
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 from dcnr.model.node_type import number
 
 
@@ -30,8 +30,8 @@ class GroupCompiler:
         """Without ``training`` there is no dropout. ``differentiable``: a backward pass will be compiled too."""
         self.compiler, self.capacity = compiler, compiler.tokens
         self.training, self.differentiable = training, differentiable
-        self._network = compiler.weights.network
-        self.pool, self._adapters = Pool(compiler.arenas.temporaries), self._network.adapter_vnodes
+        self._model = compiler.weights.model
+        self.pool, self._adapters = Pool(compiler.arenas.temporaries), self._model.adapter_vnodes
         self._backwards: dict[VNodeId, Backward | None] = {}
         self.tokens = np.zeros(self.capacity, np.int64)
         self.values: dict[int, NDArray] = {}
@@ -40,8 +40,8 @@ class GroupCompiler:
         """The buffer of each edge's gradient."""
 
     def shape(self, edge: int) -> tuple[int, ...]:
-        entry = self._network.definition.edges[edge]
-        return self.capacity, *self._network.vnodes[entry.source].outputs[entry.source_slot].shape[1:]
+        entry = self._model.definition.edges[edge]
+        return self.capacity, *self._model.vnodes[entry.source].outputs[entry.source_slot].shape[1:]
 
     def lasting(self, shape: tuple[int, ...], readers: int) -> NDArray:
         """A buffer for a tensor that leaves its kernel group."""
@@ -67,7 +67,7 @@ class GroupCompiler:
                 self._backwards[info.node.id] = self._add_layer(info, inputs, outputs)
             self.values |= {edge: y for edges, y in zip(slots, outputs, strict=True) for edge in edges}
             if self.training:
-                for metric in self._network.metrics.get(info.node.id, ()):
+                for metric in self._model.metrics.get(info.node.id, ()):
                     _measure(compiler, metric.name, outputs[min(metric.slot_id, len(outputs) - 1)])
         for buffer in entering:
             self.pool.release(buffer)
@@ -105,7 +105,7 @@ class GroupCompiler:
                     )
                 )
             for edge, dx in zip(info.in_edges, results, strict=True):
-                if edge is not None and edge in self._network.gradient_edges:
+                if edge is not None and edge in self._model.gradient_edges:
                     dx = dx.reshape(self.shape(edge))
                     gradients[edge] = dx if edge in produced else scale(compiler, dx, 1.0, self.pool.take(dx.shape))
         for buffer in given:

@@ -24,7 +24,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.declarations import BASE_KERNELS
 from dcnr.model.lora import INT8, LoRA
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import IGNORED_TARGET
 from dcnr.model.recipe.recipe import SGD, Adam, AdamW, Muon, Recipe
 from dcnr.model.rewrite import rewritten
@@ -55,17 +55,17 @@ def known_answer(engine: Engine, family: str = BASE_KERNELS) -> str:
         graph.dropout(tested.test_layers(graph, x), rate=0.1), out_dim=_VOCABULARY, id=None, **tested.test_head
     )
     graph.cost("ce_logits", logits, target="targets")
-    network = rewritten(analyse(graph.definition()), _FIRST.rewrites)
+    model = rewritten(analyse(graph.definition()), _FIRST.rewrites)
     base = {
-        vnode: load_state(network, _FIRST, vnode, source, lambda: engine, begin=True)
-        for vnode, source in fixed_base(network).items()
+        vnode: load_state(model, _FIRST, vnode, source, lambda: engine, begin=True)
+        for vnode, source in fixed_base(model).items()
     }
     tokens = np.arange(2 * _CONTEXT, dtype=np.int64).reshape(2, -1) ** 2 % _VOCABULARY
     columns = {"tokens": tokens, "targets": np.where(tokens % 5, tokens * 7 % _VOCABULARY, IGNORED_TARGET)}
     valid, digest = [int(np.count_nonzero(tokens % 5))], hashlib.sha256()
     for recipe in _RECIPES if family == BASE_KERNELS else (_EXACT,):
-        whole = WholeModel(network, recipe, engines=lambda: engine)
-        adapters = {vnode: load_state(network, recipe, vnode, None, whole.engines, begin=True) for vnode in whole.owned}
+        whole = WholeModel(model, recipe, engines=lambda: engine)
+        adapters = {vnode: load_state(model, recipe, vnode, None, whole.engines, begin=True) for vnode in whole.owned}
         for step in (1, 2):
             weights = {vnode: state.reader(training=True) for vnode, state in (base | adapters).items()}
             passed = whole.forward(weights, columns, valid, step=step, first_row=0, training=True)
@@ -77,7 +77,7 @@ def known_answer(engine: Engine, family: str = BASE_KERNELS) -> str:
     return digest.hexdigest()
 
 
-def fixed_base(network: Network) -> Mapping[VNodeId, bytes]:
+def fixed_base(model: Model) -> Mapping[VNodeId, bytes]:
     """Returns state objects of a model's frozen VNodes, with pseudo-random weights that are the same on all machines."""
 
     def weight(vnode: VNodeId, name: str, shape: tuple[int, ...]) -> Array:
@@ -87,6 +87,6 @@ def fixed_base(network: Network) -> Mapping[VNodeId, bytes]:
 
     return {
         vnode: StateObject({f"param.{spec.name}": weight(vnode, spec.name, spec.shape) for spec in info.parameters})[:]
-        for vnode, info in network.vnodes.items()
-        if vnode in network.frozen
+        for vnode, info in model.vnodes.items()
+        if vnode in model.frozen
     }

@@ -21,11 +21,11 @@ class Loss:
     """A model's loss, compiled for chunks of ``compiler.tokens`` positions."""
 
     def __init__(self, compiler: Compiler, *, training: bool) -> None:
-        network = compiler.weights.network
-        (cost,) = network.definition.costs
-        info, self._chunk = network.vnodes[cost.node_id], compiler.tokens
+        model = compiler.weights.model
+        (cost,) = model.definition.costs
+        info, self._chunk = model.vnodes[cost.node_id], compiler.tokens
         self._vnode, self._weight, self._ignored = cost.node_id, cost.weight, integer(info.settings, "ignore_index")
-        head = info if info.node.type == FUSED_HEAD else output_head(network)
+        head = info if info.node.type == FUSED_HEAD else output_head(model)
         self._x = self._logits = self._dx = compiler.saved("input", self._chunk, (head or info).inputs[0].shape[-1])
         self._targets, self._losses = np.zeros(self._chunk, np.int64), np.zeros(self._chunk, np.float32)
         self._factor = np.zeros(1, np.float32)

@@ -21,7 +21,7 @@ from dcnr.compute.qlora.groups import GroupCompiler, recomputation
 from dcnr.ids import VNodeId
 from dcnr.model.int8_base import output_head
 from dcnr.model.int8_blocks import Block, blocks_of
-from dcnr.model.network import Segment, VNodeInfo
+from dcnr.model.model import Segment, VNodeInfo
 
 Pass = list[Callable[[int], None]]
 """Functions that are called in order with the number of tokens."""
@@ -45,7 +45,7 @@ class Plan:
         training: bool,
     ) -> None:
         """``kept``: the kernel groups that are not checkpointed. Without ``training`` there is no dropout, and no backward pass."""
-        network = compiler.weights.network
+        model = compiler.weights.model
         groups = GroupCompiler(compiler, training=training, differentiable=training and segment.backward)
         self._compiler, self._buffers = compiler, buffers
         self.capacity, self.kept, self.lean = compiler.tokens, kept, lean
@@ -56,11 +56,11 @@ class Plan:
         self.loss_edge: int | None = None
         """The edge that enters the output head or the loss, if this segment has them."""
         if segment.costs:
-            self.loss_edge = (output_head(network) or network.vnodes[network.definition.costs[0].node_id]).in_edges[0]
+            self.loss_edge = (output_head(model) or model.vnodes[model.definition.costs[0].node_id]).in_edges[0]
         forward = defaultdict[int, list[list[Operation]]](list)
         backward = defaultdict[int, list[list[Operation]]](list)
         compilers = []
-        for index, block in enumerate(blocks_of(network, segment.vnodes)):
+        for index, block in enumerate(blocks_of(model, segment.vnodes)):
             bank = buffers.bank_of(index)
             for operations, compile_backward in self._compile_block(groups, block):
                 forward[bank].append(operations)

@@ -26,7 +26,7 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.int8_base import NO_KERNELS
 from dcnr.model.int8_blocks import LOGITS_ROWS, blocks_of
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 from dcnr.model.node_type import integer
 from dcnr.model.positions import declared_length
 from dcnr.model.recipe.dataset import IGNORED_TARGET
@@ -51,25 +51,25 @@ class OpenMicrobatch:
 class KernelProgram:
     """A segment of a model with an int8 base. Any thread may call it; one pass runs at a time. Methods raise :class:`ComputeError`."""
 
-    def __init__(self, network: Network, segment: Segment, base: FrozenBase, workspace: Workspace) -> None:
+    def __init__(self, model: Model, segment: Segment, base: FrozenBase, workspace: Workspace) -> None:
         assert workspace.backend.target is not None
-        if reason := why_wrong(network.tensor_types, workspace.backend.target, training=True):
+        if reason := why_wrong(model.tensor_types, workspace.backend.target, training=True):
             raise ComputeError(f"{NO_KERNELS}: {reason}")
-        self._network, self._segment, self._workspace = network, segment, workspace
-        self._adapters = AdapterBuffers(network, segment)
+        self._model, self._segment, self._workspace = model, segment, workspace
+        self._adapters = AdapterBuffers(model, segment)
         self._common: dict[str, Any] = {
             "backend": workspace.backend,
             "format": WEIGHT_FORMATS[base.precision],
-            "weights": Weights(network, base.others),
+            "weights": Weights(model, base.others),
             "matrices": base.matrices,
             "kv_cache": None,
-            "context": declared_length(network.definition),
+            "context": declared_length(model.definition),
             "adapters": self._adapters.pairs,
         }
         """The arguments that all compilers of the segment share."""
         self._planners: dict[tuple[int, bool], Planner] = {}
         """The planner for each number of examples, with and without training."""
-        self._ignored = integer(network.vnodes[network.definition.costs[0].node_id].settings, "ignore_index")
+        self._ignored = integer(model.vnodes[model.definition.costs[0].node_id].settings, "ignore_index")
 
     def forward(
         self,
@@ -163,9 +163,9 @@ class KernelProgram:
             self._planners[examples, training] = Planner(
                 partial(_compile_plan, self._common, self._segment, self._adapters, training),
                 partial(self._compile_loss, training),
-                examples * declared_length(self._network.definition),
+                examples * declared_length(self._model.definition),
                 self._workspace,
-                has_chunks=any(block.chunked for block in blocks_of(self._network, self._segment.vnodes)),
+                has_chunks=any(block.chunked for block in blocks_of(self._model, self._segment.vnodes)),
             )
         return self._planners[examples, training]
 
@@ -176,7 +176,7 @@ class KernelProgram:
         return Loss(compiler.for_chunk(LOGITS_ROWS), training=training)
 
     def _is_padding(self, tokens: NDArray) -> NDArray:
-        padding: NDArray = (tokens == IGNORED_TARGET) & self._network.trims_padding
+        padding: NDArray = (tokens == IGNORED_TARGET) & self._model.trims_padding
         return padding
 
     def _present(self, entering: Sequence[NDArray], tokens: NDArray | None, targets: NDArray | None) -> NDArray:
@@ -185,11 +185,11 @@ class KernelProgram:
         Only a whole model leaves out the padding of the shorter ones, whose gradients are zero, unless a metric counts its activations.
         """
         if tokens is None:
-            return np.ones(entering[-1].shape[:2], bool)[:, : declared_length(self._network.definition)]
+            return np.ones(entering[-1].shape[:2], bool)[:, : declared_length(self._model.definition)]
         used = ~self._is_padding(tokens)
         used[:, 0] = True
         used = used[:, : np.flatnonzero(used.any(axis=0))[-1] + 1]
-        if targets is None or entering or self._segment.out_edges or self._network.metrics:
+        if targets is None or entering or self._segment.out_edges or self._model.metrics:
             return np.ones_like(used)
         used |= targets[:, : used.shape[1]] != self._ignored
         present: NDArray = np.logical_or.accumulate(used[:, ::-1], axis=1)[:, ::-1]

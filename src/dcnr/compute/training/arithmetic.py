@@ -9,7 +9,7 @@ from dcnr.compute.training import numpy_arithmetic
 from dcnr.compute.training.tensors import Array, Tensor
 from dcnr.compute.training.update_rules import UpdateRule
 from dcnr.ids import VNodeId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.recipe.recipe import Optimizer
 
@@ -44,9 +44,9 @@ class Arithmetic(Protocol):
         """Returns the optimizer step of one VNode. ``slots``: the optimizer's state of each parameter, which it changes in place."""
 
 
-def arithmetic_of(network: Network) -> Arithmetic:
+def arithmetic_of(model: Model) -> Arithmetic:
     """Returns the arithmetic that trains a model. Only a model without an int8 base imports torch."""
-    if network.int8_base:
+    if model.int8_base:
         return numpy_arithmetic
     from dcnr.compute.training import torch_arithmetic
 

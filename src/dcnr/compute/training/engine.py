@@ -10,22 +10,22 @@ from dcnr.compute.training.state import VNodeState
 from dcnr.compute.training.tensors import Tensor
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 from dcnr.model.recipe.recipe import Recipe
 
 
 class Engine(Protocol):
     """Computes models with an int8 base. Its programs find the packed weights in the frozen VNodes' states. Raises ``ComputeError``."""
 
-    def program(self, network: Network, segment: Segment) -> Program: ...
+    def program(self, model: Model, segment: Segment) -> Program: ...
 
-    def packed(self, network: Network, vnode: VNodeId, source: bytes | None, seed: int) -> object:
+    def packed(self, model: Model, vnode: VNodeId, source: bytes | None, seed: int) -> object:
         """Packs one frozen VNode's state object in memory; ``None`` = its initial values."""
 
     def held(self, weights: Mapping[str, Tensor]) -> object:
         """Takes over the weights of an adapter that is only evaluated. Its state holds the result like packed weights."""
 
-    def mapped(self, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> object:
+    def mapped(self, model: Model, files: Mapping[VNodeId, str], most_bytes: float) -> object:
         """Maps the packed file of the frozen VNodes whose objects are ``files`` in the weight cache. Equal ``files`` share one mapping.
         A file larger than ``most_bytes`` is not written, and the weights stay in memory."""
 
@@ -38,16 +38,16 @@ def no_engines() -> Engine:
     raise ComputeError("this process has no kernels for LoRA on an int8 base")
 
 
-def program_of(network: Network, segment: Segment, engines: Engines) -> Program:
-    if network.int8_base:
-        return engines().program(network, segment)
+def program_of(model: Model, segment: Segment, engines: Engines) -> Program:
+    if model.int8_base:
+        return engines().program(model, segment)
     from dcnr.compute.training.segment_program import SegmentProgram
 
-    return SegmentProgram(network, segment)
+    return SegmentProgram(model, segment)
 
 
 def load_state(
-    network: Network,
+    model: Model,
     recipe: Recipe,
     vnode: VNodeId,
     source: bytes | None,
@@ -57,8 +57,8 @@ def load_state(
     training: bool = True,
 ) -> VNodeState:
     """Loads a VNode from a state object, or initializes it from the seed. ``begin``: take only the weights, of another session."""
-    if network.int8_base and vnode in network.frozen:
-        return VNodeState(network, recipe, vnode, {}, engines().packed(network, vnode, source, recipe.seed))
+    if model.int8_base and vnode in model.frozen:
+        return VNodeState(model, recipe, vnode, {}, engines().packed(model, vnode, source, recipe.seed))
     if source is None:
-        return VNodeState.initial(network, recipe, vnode, training=training)
-    return (VNodeState.begin if begin else VNodeState.load)(network, recipe, vnode, source, training=training)
+        return VNodeState.initial(model, recipe, vnode, training=training)
+    return (VNodeState.begin if begin else VNodeState.load)(model, recipe, vnode, source, training=training)

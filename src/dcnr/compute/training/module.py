@@ -37,11 +37,11 @@ class NetworkModule(nn.Module):
 
     def __init__(self, definition: Definition, seed: int = 0, order: Sequence[str] = ()) -> None:
         super().__init__()
-        self._network = analyse(definition)
+        self._model = analyse(definition)
         # A tensor that enters at several nodes has several entries with one name.
-        names = {entry.name: None for entry in self._network.definition.inputs}
+        names = {entry.name: None for entry in self._model.definition.inputs}
         self._inputs = tuple(name for name in order or names if name in names)
-        for vnode, info in self._network.vnodes.items():
+        for vnode, info in self._model.vnodes.items():
             for spec in info.parameters:
                 value = initial(spec, seed=seed, vnode=vnode, dtype=DTYPES[spec.dtype])
                 parameter = nn.Parameter(value, requires_grad=info.trainable)
@@ -50,20 +50,20 @@ class NetworkModule(nn.Module):
 
     def forward(self, /, *tensors: Tensor, **named: Tensor) -> Tensor | dict[str, Tensor]:
         """Runs the model. Raises :class:`~dcnr.errors.UsageError` unless each of its inputs is given once, as a tensor."""
-        network, definition = self._network, self._network.definition
+        model, definition = self._model, self._model.definition
         inputs = self._by_name(tensors, named)
         fed = {(entry.node_id, entry.slot_id): inputs[entry.name] for entry in definition.inputs}
         made: dict[tuple[VNodeId, int], Tensor] = {}
 
         def feed(vnode: VNodeId, slot: int) -> Tensor:
-            index = network.vnodes[vnode].in_edges[slot]
+            index = model.vnodes[vnode].in_edges[slot]
             if index is None:
                 return fed[vnode, slot]
             edge = definition.edges[index]
             return made[edge.source, edge.source_slot]
 
-        for vnode in network.order:
-            info = network.vnodes[vnode]
+        for vnode in model.order:
+            info = model.vnodes[vnode]
             kind = CATALOGUE[info.node.type]
             if kind.is_cost:
                 continue

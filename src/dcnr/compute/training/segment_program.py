@@ -27,7 +27,7 @@ from dcnr.compute.training.weight_gradients import DeferringFunctional, memory_o
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.catalogue.lora import Adapter
-from dcnr.model.network import Network, Segment, VNodeInfo
+from dcnr.model.model import Model, Segment, VNodeInfo
 from dcnr.model.node_type import Call, Kernel, Library, compute_dtype
 from dcnr.model.types import CATALOGUE
 
@@ -91,37 +91,37 @@ class Saved:
 class SegmentProgram:
     """The compiled form of a segment. It has no weights and no state, so calls are independent."""
 
-    def __init__(self, network: Network, segment: Segment) -> None:
+    def __init__(self, model: Model, segment: Segment) -> None:
         self._segment = segment
-        self._definition = network.definition
-        self._trims = network.trims_padding
+        self._definition = model.definition
+        self._trims = model.trims_padding
         inside = frozenset(segment.vnodes)
         leaving = frozenset(segment.out_edges)
         entering = {edge: position for position, edge in enumerate(segment.in_edges)}
         first_input = len(segment.in_edges)
         columns = {
-            (network.definition.inputs[index].node_id, network.definition.inputs[index].slot_id): first_input + position
+            (model.definition.inputs[index].node_id, model.definition.inputs[index].slot_id): first_input + position
             for position, index in enumerate(segment.inputs)
         }
         self._first_target = first_input + len(segment.inputs)
-        costs = {network.definition.costs[index].node_id: position for position, index in enumerate(segment.costs)}
-        self._weights = tuple(network.definition.costs[index].weight for index in segment.costs)
+        costs = {model.definition.costs[index].node_id: position for position, index in enumerate(segment.costs)}
+        self._weights = tuple(model.definition.costs[index].weight for index in segment.costs)
         self._needs_grad = frozenset(segment.grads_out)
         self._dtypes = tuple(
-            network.vnodes[edge.source].outputs[edge.source_slot].dtype
-            for edge in (network.definition.edges[index] for index in segment.in_edges)
+            model.vnodes[edge.source].outputs[edge.source_slot].dtype
+            for edge in (model.definition.edges[index] for index in segment.in_edges)
         )
-        arriving = (network.definition.edges[index] for index in segment.in_edges)
-        shapes = (network.vnodes[edge.source].outputs[edge.source_slot].shape for edge in arriving)
+        arriving = (model.definition.edges[index] for index in segment.in_edges)
+        shapes = (model.vnodes[edge.source].outputs[edge.source_slot].shape for edge in arriving)
         self._sequences = (
-            *(place for place, shape in enumerate(shapes) if shape[:1] == network.definition.inputs[0].shape),
+            *(place for place, shape in enumerate(shapes) if shape[:1] == model.definition.inputs[0].shape),
             *range(first_input, self._first_target),
         )
         """Positions of the inputs that are sequences, which in a trimmed microbatch must all have the same length. Tokens come last."""
         trained = frozenset(segment.gradient_vnodes)
         calls = []
         for vnode in segment.vnodes:
-            info = network.vnodes[vnode]
+            info = model.vnodes[vnode]
             kind, dtype = CATALOGUE[info.node.type], DTYPES[compute_dtype(info.settings)]
             if kind.probe is not None and kind.probe.covers(info.settings):
                 require_probe(kind)
@@ -135,7 +135,7 @@ class SegmentProgram:
                     sources.append((True, edge))
             read = [(info, spec) for spec in info.parameters]
             if info.tied_to is not None:
-                holder = network.vnodes[info.tied_to]
+                holder = model.vnodes[info.tied_to]
                 read += [(holder, spec) for spec in holder.parameters if spec.name == kind.tensor]
             leaves = [
                 _Leaf(
@@ -150,8 +150,8 @@ class SegmentProgram:
             ]
             consumers = []
             for edges in info.out_edges:
-                live = tuple(e for e in edges if e in leaving or network.definition.edges[e].target in inside)
-                targets = (network.vnodes[network.definition.edges[e].target] for e in live)
+                live = tuple(e for e in edges if e in leaving or model.definition.edges[e].target in inside)
+                targets = (model.vnodes[model.definition.edges[e].target] for e in live)
                 consumers.append((live, tuple(target.group != info.group for target in targets)))
             calls.append(
                 _NodeCall(
@@ -164,10 +164,10 @@ class SegmentProgram:
                     cost=costs.get(vnode),
                     measured=tuple(
                         (metric.slot_id, metric.name)
-                        for metric in network.metrics.get(vnode, ())
+                        for metric in model.metrics.get(vnode, ())
                         if metric.type == "activation_rms"
                     ),
-                    adapter=network.adapters.get(vnode),
+                    adapter=model.adapters.get(vnode),
                 )
             )
         self._calls = tuple(calls)

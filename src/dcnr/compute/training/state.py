@@ -21,7 +21,7 @@ from dcnr.compute.training.tensors import Array, Tensor, dtype_name, view
 from dcnr.compute.training.update_rules import update_rule
 from dcnr.errors import ComputeError
 from dcnr.ids import Sha256, VNodeId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.recipe.recipe import Recipe
 
@@ -33,9 +33,9 @@ _PREDICTED_AT_ONCE = 1 << 16
 """Weights that are predicted together, so that temporaries stay small."""
 
 
-def layout(network: Network, recipe: Recipe, vnode: VNodeId) -> TensorLayout:
+def layout(model: Model, recipe: Recipe, vnode: VNodeId) -> TensorLayout:
     """Returns dtype and shape of every tensor in the VNode's state object, in the object's order."""
-    info = network.vnodes[vnode]
+    info = model.vnodes[vnode]
     tensors: dict[str, tuple[str, tuple[int, ...]]] = {}
     for spec in info.parameters:
         tensors[f"param.{spec.name}"] = (spec.dtype, spec.shape)
@@ -69,20 +69,20 @@ class VNodeState:
     """Weights of one VNode and, in training, its optimizer. Not thread-safe: one worker owns it."""
 
     def __init__(
-        self, network: Network, recipe: Recipe, vnode: VNodeId, tensors: Mapping[str, Tensor], packed: Any = None
+        self, model: Model, recipe: Recipe, vnode: VNodeId, tensors: Mapping[str, Tensor], packed: Any = None
     ) -> None:
         """Builds the state from ``tensors``, keyed as in :func:`layout`, without a copy. If any is missing, it has no optimizer. A frozen
         VNode of an int8 base has none, but what its engine has ``packed``."""
-        info = network.vnodes[vnode]
+        info = model.vnodes[vnode]
         self.vnode = vnode
-        self._arithmetic, self._packed = arithmetic_of(network), packed
+        self._arithmetic, self._packed = arithmetic_of(model), packed
         self._specs = {spec.name: spec for spec in info.parameters}
         self._tensors = dict(tensors)
         self.parameters: dict[str, Tensor] = {}
         self.scales: dict[str, Tensor] = {}
         """Quantization scales of the next step's gradients, by parameter; empty without quantization."""
         self._name_tensors()
-        self._uses = network.uses(vnode)
+        self._uses = model.uses(vnode)
         self._gradients: dict[int, Gradients] = {}
         self._totals: dict[int, dict[str, Tensor]] = {}
         self._quantizer: Quantizer | None = None
@@ -92,62 +92,60 @@ class VNodeState:
         self._optimizer: OptimizerStep | None = None
         self._objects: list[weakref.ref[StateObject]] = []
         """Copy-on-write snapshots that still share this state's memory."""
-        self._metrics = tuple(metric for metric in network.metrics.get(vnode, ()) if metric.type != "activation_rms")
+        self._metrics = tuple(metric for metric in model.metrics.get(vnode, ()) if metric.type != "activation_rms")
         if self.scales:
             self._quantizer = Quantizer(recipe, vnode, self._uses, self.scales, self._arithmetic)
         self._delay = recipe.delay
         self.published: list[PublishedWeights] = []
         """The weights that the next step reads. With a delay, also those of the step after it, which are the newest ones."""
         self._publish()
-        if not info.trainable or len(tensors) < len(layout(network, recipe, vnode)):
+        if not info.trainable or len(tensors) < len(layout(model, recipe, vnode)):
             return
         rules = [update_rule(info, spec, recipe.optimizer) for spec in info.parameters]
         slots = {rule: {slot: tensors[f"optim.{rule.spec.name}.{slot}"] for slot in rule.slots()} for rule in rules}
         self._optimizer, self._lr_scale = self._arithmetic.optimizer(slots, recipe.optimizer), rules[0].lr_scale
 
     @staticmethod
-    def initial(network: Network, recipe: Recipe, vnode: VNodeId, *, training: bool) -> VNodeState:
+    def initial(model: Model, recipe: Recipe, vnode: VNodeId, *, training: bool) -> VNodeState:
         """The initial state, which only depends on the seed, the VNode's id and the parameters' names."""
-        heads = network.heads.get(vnode, ()) or (vnode,)
+        heads = model.heads.get(vnode, ()) or (vnode,)
         weights = {
-            f"param.{spec.name}": _initial_parameter(spec, heads, recipe.seed, arithmetic_of(network))
-            for spec in network.vnodes[vnode].parameters
+            f"param.{spec.name}": _initial_parameter(spec, heads, recipe.seed, arithmetic_of(model))
+            for spec in model.vnodes[vnode].parameters
         }
-        return _first_state(network, recipe, vnode, weights, training=training)
+        return _first_state(model, recipe, vnode, weights, training=training)
 
     @staticmethod
     def begin(
-        network: Network, recipe: Recipe, vnode: VNodeId, source: bytes | memoryview, *, training: bool
+        model: Model, recipe: Recipe, vnode: VNodeId, source: bytes | memoryview, *, training: bool
     ) -> VNodeState:
         """Returns a state with the weights of another session's state object, and a fresh optimizer state.
 
         Raises :class:`ComputeError` naming the VNode and the tensor unless the object holds the model's weights.
         """
         try:
-            weights = read_weights(source, network.vnodes[vnode].parameters, arithmetic_of(network))
+            weights = read_weights(source, model.vnodes[vnode].parameters, arithmetic_of(model))
         except (ValueError, RecursionError) as error:
             raise ComputeError(f"VNode {vnode}: state object refused: {error}", vnode) from error
-        return _first_state(network, recipe, vnode, weights, training=training)
+        return _first_state(model, recipe, vnode, weights, training=training)
 
     @staticmethod
-    def load(
-        network: Network, recipe: Recipe, vnode: VNodeId, source: bytes | memoryview, *, training: bool
-    ) -> VNodeState:
+    def load(model: Model, recipe: Recipe, vnode: VNodeId, source: bytes | memoryview, *, training: bool) -> VNodeState:
         """Loads a state object. Raises :class:`ComputeError` naming VNode and tensor unless it has exactly the required tensors.
 
         The object of a frozen VNode is a release's in every checkpoint, so it may have a smaller dtype.
         """
-        if vnode in network.frozen:
-            return VNodeState.begin(network, recipe, vnode, source, training=training)
+        if vnode in model.frozen:
+            return VNodeState.begin(model, recipe, vnode, source, training=training)
         try:
-            tensors = read(source, layout(network, recipe, vnode), arithmetic_of(network), with_optimizer=training)
+            tensors = read(source, layout(model, recipe, vnode), arithmetic_of(model), with_optimizer=training)
         except (ValueError, RecursionError) as error:
             raise ComputeError(f"VNode {vnode}: state object refused: {error}", vnode) from error
-        return VNodeState(network, recipe, vnode, tensors)
+        return VNodeState(model, recipe, vnode, tensors)
 
-    def without_optimizer(self, network: Network, recipe: Recipe) -> VNodeState:
+    def without_optimizer(self, model: Model, recipe: Recipe) -> VNodeState:
         """Returns a state that shares these weights and has no optimizer state, for a contributor."""
-        return VNodeState(network, recipe, self.vnode, self.shared(), self._packed)
+        return VNodeState(model, recipe, self.vnode, self.shared(), self._packed)
 
     def shared(self) -> dict[str, Tensor]:
         """Returns the live tensors that gradients depend on: the weights and the quantization scales."""
@@ -317,15 +315,15 @@ def _copy(tensor: Tensor, arithmetic: Arithmetic) -> Tensor:
 
 
 def _first_state(
-    network: Network, recipe: Recipe, vnode: VNodeId, weights: Mapping[str, Tensor], *, training: bool
+    model: Model, recipe: Recipe, vnode: VNodeId, weights: Mapping[str, Tensor], *, training: bool
 ) -> VNodeState:
     """Returns the state before the first update: the optimizer's tensors and the scales are zero, and the delayed weights equal the newest."""
     tensors = dict(weights)
-    for key, (dtype, shape) in layout(network, recipe, vnode).items():
+    for key, (dtype, shape) in layout(model, recipe, vnode).items():
         if training and key not in weights:
-            tensors[key] = arithmetic_of(network).empty(shape, dtype)
+            tensors[key] = arithmetic_of(model).empty(shape, dtype)
             tensors[key][...] = weights.get(key.removeprefix(EARLIER), 0)
-    return VNodeState(network, recipe, vnode, tensors)
+    return VNodeState(model, recipe, vnode, tensors)
 
 
 def _initial_parameter(spec: ParameterSpec, heads: Sequence[VNodeId], seed: int, arithmetic: Arithmetic) -> Tensor:

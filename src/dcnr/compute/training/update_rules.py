@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.recipe.recipe import Optimizer
 from dcnr.model.types import orthogonalised

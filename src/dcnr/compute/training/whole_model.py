@@ -14,7 +14,7 @@ from dcnr.compute.training.quantization import QuantizedDelta
 from dcnr.compute.training.state import VNodeState
 from dcnr.compute.training.tensors import Tensor
 from dcnr.ids import VNodeId
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 from dcnr.model.node_type import Settings
 from dcnr.model.recipe.recipe import Recipe, grad_scale
 from dcnr.model.types import CATALOGUE
@@ -55,27 +55,27 @@ class WholeModel:
 
     def __init__(
         self,
-        network: Network,
+        model: Model,
         recipe: Recipe,
         placement: Mapping[VNodeId, str] | None = None,
         engines: Engines = no_engines,
     ) -> None:
         """``placement`` assigns VNodes to hosts, which decides the segments. It cannot change a bit."""
-        self.network, self.recipe, self.engines = network, recipe, engines
-        self.hosts = placement or dict.fromkeys(network.order, HERE)
-        self.segments = network.segments(self.hosts)
-        self.programs = tuple(program_of(network, segment, engines) for segment in self.segments)
-        self.holders = tuple(vnode for vnode, info in network.vnodes.items() if info.parameters)
-        self.owned = tuple(vnode for vnode in self.holders if vnode not in network.frozen)
+        self.model, self.recipe, self.engines = model, recipe, engines
+        self.hosts = placement or dict.fromkeys(model.order, HERE)
+        self.segments = model.segments(self.hosts)
+        self.programs = tuple(program_of(model, segment, engines) for segment in self.segments)
+        self.holders = tuple(vnode for vnode, info in model.vnodes.items() if info.parameters)
+        self.owned = tuple(vnode for vnode in self.holders if vnode not in model.frozen)
         """VNodes whose states belong to the session: all with parameters, except those that keep the weights of a release."""
-        definition = network.definition
+        definition = model.definition
         self.columns = tuple(
             dict.fromkeys([*(i.column for i in definition.inputs), *(cost.target for cost in definition.costs)])
         )
         """Dataset columns that a microbatch needs."""
         # In the order of ``nodes``, which is also the order of the sum over squares.
         self.trained = tuple(
-            node.id for node in definition.nodes if network.vnodes[node.id].trainable and network.uses(node.id)
+            node.id for node in definition.nodes if model.vnodes[node.id].trainable and model.uses(node.id)
         )
 
     def forward(
@@ -116,7 +116,7 @@ class WholeModel:
         valid_targets: Sequence[int],
     ) -> ForwardPass:
         """Runs a microbatch's forward pass through all segments in order. ``run`` calls :meth:`forward_of` on the segment's machine."""
-        definition = self.network.definition
+        definition = self.model.definition
         edges: dict[int, Tensor] = {}
         losses = [0.0] * len(definition.costs)
         squares: list[tuple[str, float]] = []

@@ -42,7 +42,7 @@ from dcnr.errors import UsageError
 from dcnr.ids import PeerId
 from dcnr.model.int8_memory import recomputed_bytes
 from dcnr.model.lora import FLOAT32, INT8, LoRA
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.chat import Example
 from dcnr.model.recipe.defaults import DataSize, batches
 from dcnr.model.recipe.rows import dataset_row
@@ -117,14 +117,14 @@ def _compare(name: str, home: Path, peft: JsonChild, seeds: range, steps: int) -
         tokens = sum(one.length for one in measured)
         speeds["network"].append(tokens / seconds)
         speeds["baseline"].append(tokens / (theirs["times"][-1] - theirs["times"][0]))
-        macs_per_s.append(_frozen_macs(plan.problem.network, measured) / seconds)
+        macs_per_s.append(_frozen_macs(plan.problem.model, measured) / seconds)
         peak = max(peak, used)
     kernels = chosen_target()
     against = f"peft in float32 with {THREADS} threads and {theirs['rows']} of {BATCH} examples per microbatch; {kernels} kernels"
     yield figure(f"lora_{name}_of_peft", paired_ratio(*speeds.values()), "ratio", against, speeds, at_least=case.goal)
     planned = session_forecast(plan)["pnodes"][0]["memory_bytes"] + LIMITS.pnode_overhead_bytes
     if case.base_precision == INT8 and not case.checkpointing:
-        planned += recomputed_bytes(plan.problem.network, rows=plan.recipe.rows)
+        planned += recomputed_bytes(plan.problem.model, rows=plan.recipe.rows)
     peaks = {"network": peak, "plan": planned, "baseline": theirs["peak_bytes"]}
     yield figure(
         f"lora_{name}_memory_of_plan",
@@ -216,11 +216,11 @@ def _plan(net: Client, options: TrainOptions, *, checkpointing: bool) -> Plan:
         memory_bytes=default_memory_bytes(),
     )
     plan = plan_training(model, data, options, [pnode])
-    least = updating_bytes(plan.problem, tuple(plan.problem.network.vnodes))
+    least = updating_bytes(plan.problem, tuple(plan.problem.model.vnodes))
     return plan_training(model, data, options, [replace(pnode, memory_bytes=least)]) if checkpointing else plan
 
 
-def _frozen_macs(adapted: Network, examples: list[Example]) -> int:
+def _frozen_macs(adapted: Model, examples: list[Example]) -> int:
     """Returns the multiplications by frozen weights in a forward and a backward pass. The output head only computes trained positions."""
     layers = sum(part.rows * part.columns for adapter in adapted.adapters.values() for part in adapter.parts)
     head = next(info.parameters[0].elements for info in adapted.vnodes.values() if info.node.type == "embedder")

@@ -79,7 +79,7 @@ class Sums:
             nonce="",
             rewrites=network.rewrites,
         )
-        self._network = network
+        self._model = network
         self._steps, self._file, self._gpu = steps, Path(folder) / f"{model}.json", bool(device)
         self._table = CountedTable(TorchBackend())
         gpu = GpuProcess(device, 0) if device else None
@@ -157,7 +157,7 @@ class Sums:
                 )
                 reported = 0.0 if scaling else loss_distance(losses, claimed["losses"], microbatches=_MICROBATCHES)
                 measured = self._run(comparison).distance
-                excused = may_be_rounding(self._network, gpu=self._gpu, reported=reported, measured=measured)
+                excused = may_be_rounding(self._model, gpu=self._gpu, reported=reported, measured=measured)
                 yield {
                     "scaling": scaling,
                     "distance": max(measured, reported),

@@ -43,7 +43,7 @@ def a_problem() -> Problem:
         current = graph.linear(current, out_dim=WIDTH)
     graph.cost("mse", current, target="y")
     return Problem(
-        network=analyse(graph.definition()),
+        model=analyse(graph.definition()),
         candidates=tuple(
             Candidate(
                 peer=PeerId(f"{number:032x}"),

@@ -25,7 +25,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.lora import INT8, LoRA
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.release_metadata import ADAPTER, MERGED, UNMERGED
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.runtime.local.supervisor import Child, LocalNetwork
@@ -87,7 +87,7 @@ async def _arrivals(answers: Answers, prompt_tokens: int, tokens: int) -> list[f
     return [time.perf_counter() async for chunk in chunks for _ in chunk.tokens]
 
 
-def _random_adapter(folder: Path, written: Network, form: str, seed: int) -> AdapterFolder:
+def _random_adapter(folder: Path, written: Model, form: str, seed: int) -> AdapterFolder:
     """Exports an adapter with the default settings and random weights."""
     adapted, draw = rewritten(written, [LoRA()]), np.random.default_rng(seed)
 

@@ -25,7 +25,7 @@ from dcnr.devtools.bench.serve_load import complete, connected, stream
 from dcnr.devtools.bench.serve_models import BenchModel
 from dcnr.errors import ComputeError
 from dcnr.model.lora import LoRA
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.runtime.local.supervisor import LocalNetwork
 
@@ -64,7 +64,7 @@ class DcnrEngine:
         """Returns the bytes that decoding one token reads, for a context length."""
         self._draw = np.random.default_rng(0)
 
-    def add_adapter(self, written: Network, lora: LoRA) -> None:
+    def add_adapter(self, written: Model, lora: LoRA) -> None:
         """Adds an unmerged adapter with random weights for the model ``written``, which all sequences use."""
         adapted, draw = rewritten(written, (*SERVING, lora)), np.random.default_rng(0)
         weights = {

@@ -27,7 +27,7 @@ from dcnr.compute.llama_cpp.process import GpuProcess
 from dcnr.compute.llm.model_files import open_model
 from dcnr.devtools.bench.harness import Figure, Testbed, figure
 from dcnr.model.lora import INT8
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.rewrite import TRAINING
 from dcnr.pnode.process.serving import chosen_backend
 
@@ -54,21 +54,21 @@ def measure_agreement(name: str, count: int = PROMPTS) -> Iterator[Figure]:
         }
         settings |= {"vocabulary": 0, "positions": 2 * _PROMPT_TOKENS, "parts": [], "part": 0}
         warn("packing the weights, and writing the GGUF file")
-        exact = load(files.network, settings, chosen_backend(INT8, 1))
-        file = model_file(files.network, settings)
-        honest = _errors(files.network, settings, exact, file, prompts)
+        exact = load(files.model, settings, chosen_backend(INT8, 1))
+        file = model_file(files.model, settings)
+        honest = _errors(files.model, settings, exact, file, prompts)
         about = f"the tolerance is {TOLERANCE}; the median error is {statistics.median(honest):.3f}, and the largest {max(honest):.3f}"
         yield figure(
             "gpu_false_alarms", sum(error > TOLERANCE for error in honest), "responses", about, honest, at_most=0
         )
         _plant_wrong_layer(file)
-        wrong = _errors(files.network, settings, exact, file, prompts[:_WRONG_PROMPTS])
+        wrong = _errors(files.model, settings, exact, file, prompts[:_WRONG_PROMPTS])
         found = statistics.fmean(error > TOLERANCE for error in wrong)
         yield figure("gpu_wrong_layer_found", found, "share", f"the least error is {min(wrong):.3f}", wrong, at_least=1)
 
 
 def _errors(
-    written: Network, settings: dict[str, Any], exact: ModelRunner, file: Path, prompts: Sequence[list[int]]
+    written: Model, settings: dict[str, Any], exact: ModelRunner, file: Path, prompts: Sequence[list[int]]
 ) -> list[float]:
     """Decodes each prompt greedily with llama.cpp, and returns the error that a PNode's spot check would find."""
     traces = [Trace(list(prompt)) for prompt in prompts]

@@ -141,8 +141,8 @@ def stage_memory(definition: Definition, stages: int) -> int | None:
     """Return the memory per PNode that forces ``stages`` pipeline stages: one byte too little for fewer."""
     if stages == 1:
         return None
-    network = rewritten(analyse(definition), SERVING)
-    line, whole = layout_of(network, "int8"), memory(network, "int8", LIMITS)
+    model = rewritten(analyse(definition), SERVING)
+    line, whole = layout_of(model, "int8"), memory(model, "int8", LIMITS)
     together = line.size(0, len(line.vnodes), line.cached(stages - 1, LIMITS))
     return min(whole.fixed + whole.least, LIMITS.serving_overhead_bytes + together // (stages - 1)) - 1
 

@@ -17,7 +17,7 @@ from dcnr.compute.kernels.binding import NDArray
 from dcnr.compute.kernels.matrix import Parameter
 from dcnr.devtools.bench.serve_load import RandomModel
 from dcnr.model.analysis import analyse
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.tensor_types import without_tensor_types
 from dcnr.model.weight_formats import GGUF_FORMAT
@@ -63,12 +63,12 @@ class BenchModel:
     def vocab(self) -> int:
         return self.weights["embedder.weight"].shape[0]
 
-    def served(self, precision: str) -> tuple[Network, Mapping[str, Parameter]]:
+    def served(self, precision: str) -> tuple[Model, Mapping[str, Parameter]]:
         """Returns the model's serving form and its weights. In any precision but its own, a GGUF model has its dequantized ones."""
         if precision == GGUF_FORMAT.name:
             return rewritten(analyse(self.pretrained.definition), SERVING), self.weights
-        network = rewritten(analyse(without_tensor_types(self.pretrained.definition)), SERVING)
-        return network, {name: _Untyped(rows) for name, rows in self.weights.items()}
+        model = rewritten(analyse(without_tensor_types(self.pretrained.definition)), SERVING)
+        return model, {name: _Untyped(rows) for name, rows in self.weights.items()}
 
     @cached_property
     def weights(self) -> StoredWeights:

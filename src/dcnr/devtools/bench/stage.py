@@ -7,16 +7,16 @@ from dataclasses import replace
 
 from dcnr.ids import VNodeId
 from dcnr.model.graph import Definition, InputSpec, OutputSpec
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 
 
-def stage(network: Network, vnodes: Collection[VNodeId]) -> Definition:
+def stage(model: Model, vnodes: Collection[VNodeId]) -> Definition:
     """Return the model that consists of ``vnodes`` only, without losses. No weight may be tied across its boundary.
 
     A tensor that enters from outside is an input named ``<node id>_<slot>`` after its source; one that leaves is an output of the same
     name. The whole model's inputs and outputs keep their names.
     """
-    whole = network.definition
+    whole = model.definition
     nodes = tuple(node for node in whole.nodes if node.id in vnodes and node.type != "cost")
     kept = {node.id for node in nodes}
     costs = {cost.node_id for cost in whole.costs}
@@ -26,7 +26,7 @@ def stage(network: Network, vnodes: Collection[VNodeId]) -> Definition:
     for edge in whole.edges:
         name = f"{edge.source}_{edge.source_slot}"
         if edge.target in kept and edge.source not in kept:
-            spec = network.vnodes[edge.source].outputs[edge.source_slot]
+            spec = model.vnodes[edge.source].outputs[edge.source_slot]
             inputs.append(
                 InputSpec(
                     name=name,

@@ -17,7 +17,7 @@ from dcnr.compute.training.segment_program import SegmentProgram
 from dcnr.compute.training.state import VNodeState
 from dcnr.compute.training.whole_model import valid_targets
 from dcnr.ids import VNodeId
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 from dcnr.model.recipe.columns import reading
 from dcnr.model.recipe.recipe import AdamW, Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
@@ -48,7 +48,7 @@ class Segments:
         self._kept: dict[Key, Tensor] = {}
         self._states: dict[VNodeId, bytes] = {}
 
-    def _of(self, model: Any) -> Network:
+    def _of(self, model: Any) -> Model:
         """Return the model with the rewrites that a training session applies."""
         return reading(rewritten(network_of(model), TRAINING), self._recipe.columns)
 
@@ -92,33 +92,31 @@ class Segments:
             }
 
     def _sent(self) -> Iterator[Sent]:
-        network = self._computed
-        for parts in (2, len(network.groups)):
+        model = self._computed
+        for parts in (2, len(model.groups)):
             placement = {
-                v: str(group.index * parts // len(network.groups)) for group in network.groups for v in group.vnodes
+                v: str(group.index * parts // len(model.groups)) for group in model.groups for v in group.vnodes
             }
-            segments = network.segments(placement)
+            segments = model.segments(placement)
             for microbatch in range(self._microbatches):
-                yield from self._microbatch(network, segments, parts, microbatch)
+                yield from self._microbatch(model, segments, parts, microbatch)
 
-    def _microbatch(
-        self, network: Network, segments: tuple[Segment, ...], parts: int, microbatch: int
-    ) -> Iterator[Sent]:
-        definition, recipe, step = network.definition, self._recipe, self._steps + 1
+    def _microbatch(self, model: Model, segments: tuple[Segment, ...], parts: int, microbatch: int) -> Iterator[Sent]:
+        definition, recipe, step = model.definition, self._recipe, self._steps + 1
         columns = {name: from_array(values) for name, values in self._data.items()}
         rows = slice(microbatch * ROWS, (microbatch + 1) * ROWS)
-        costs = [(cost, network.vnodes[cost.node_id]) for cost in definition.costs]
+        costs = [(cost, model.vnodes[cost.node_id]) for cost in definition.costs]
         valid = [valid_targets(info.node.type, info.settings, columns[cost.target]) for cost, info in costs]
         states = {v: VNodeState.load(self._trained, recipe, v, data, training=True) for v, data in self._states.items()}
 
         def entering(direction: Direction, edge: int) -> Tensor:
             source = definition.edges[edge]
-            dtype = network.vnodes[source.source].outputs[source.source_slot].dtype
+            dtype = model.vnodes[source.source].outputs[source.source_slot].dtype
             return self._kept[parts, microbatch, direction, edge].to(DTYPES[dtype])
 
         done = []
         for segment in segments:
-            program = SegmentProgram(network, segment)
+            program = SegmentProgram(model, segment)
             result = program.forward(
                 parameters={v: state.reader(training=False) for v, state in states.items()},
                 inputs=[

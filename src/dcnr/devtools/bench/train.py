@@ -133,15 +133,15 @@ def measure(rounds: int) -> Iterator[Figure]:
 
 def split(definition: Definition, placed: Placed, peers: Sequence[str]) -> list[PlacedStage]:
     """The stages of a placement. Raises :class:`ComputeError` unless it is a chain with one segment per PNode."""
-    network = analyse(definition)
-    segments = network.segments({VNodeId(vnode): peer for vnode, peer in placed.vnodes.items()})
+    model = analyse(definition)
+    segments = model.segments({VNodeId(vnode): peer for vnode, peer in placed.vnodes.items()})
     if sorted(segment.host for segment in segments) != sorted(peers):
         raise ComputeError(f"{len(segments)} segments on {len(peers)} PNodes: pipelining needs one for each")
     return [
         PlacedStage(
             pnode=peers.index(segment.host),
             vnodes=len(segment.vnodes),
-            definition=stage(network, segment.vnodes),
+            definition=stage(model, segment.vnodes),
             in_flight=1 if segment is segments[-1] else placed.window,
         )
         for segment in segments

@@ -38,7 +38,7 @@ from dcnr.protocol.session.events import (
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
     from dcnr.community.trust.recomputation import RecomputationVerdict, RecordedSteps
-    from dcnr.model.network import Network
+    from dcnr.model.model import Model
     from dcnr.runtime.local.supervisor import LocalNetwork
 
 PROMPT = "    def __init__(self"
@@ -171,8 +171,8 @@ class DemoResults:
 class DemoRun:
     """Follows a session to its end, kills a PNode halfway, and records the results."""
 
-    def __init__(self, local: LocalNetwork, net: Client, run: Run, network: Network, steps: int) -> None:
-        self._local, self._net, self._run, self._network = local, net, run, network
+    def __init__(self, local: LocalNetwork, net: Client, run: Run, model: Model, steps: int) -> None:
+        self._local, self._net, self._run, self._model = local, net, run, model
         self._events = EventQueue()
         self._meter = Meter(steps)
         self._formatter = EventFormatter(Verbose.on)
@@ -263,7 +263,7 @@ class DemoRun:
         by_peer: dict[str, list[str]] = {}
         for vnode, peer in placement.items():
             by_peer.setdefault(peer, []).append(vnode)
-        hosts = [segment.host for segment in self._network.segments(placement)]
+        hosts = [segment.host for segment in self._model.segments(placement)]
         for row in self._rows:
             row.vnodes = by_peer.get(row.peer, [])
             row.segments = hosts.count(row.peer)

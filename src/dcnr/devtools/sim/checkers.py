@@ -480,7 +480,7 @@ class SessionChecker:
         # After a wrong result, steps that were already reported are recomputed.
         if entry.kind is Kind.MOVE and self.state.base.step < self._reported_step and not self._world.has_liars:
             raise Violation("LiveAndCalm", f"Move at {entry.index} withdraws steps after {self.state.base.step}")
-        missing = [v for v in self._oracle.network.order if v not in self.state.placement]
+        missing = [v for v in self._oracle.model.order if v not in self.state.placement]
         if missing:
             raise Violation("LogLinear", f"{entry.kind} at {entry.index} does not place {missing}")
         classes = {spot.numeric_class for spot in (*self.state.placement.values(), *self.state.standbys.values())}
@@ -606,7 +606,7 @@ class SessionChecker:
             key = object_key(self.session, stored.sha256)
             if key in self._store.damaged:
                 continue
-            frozen = vnode in self._oracle.network.frozen
+            frozen = vnode in self._oracle.model.frozen
             if frozen and key in self._store.objects:
                 raise Violation("Frozen", f"the session has stored the weights of {vnode} again")
             data = self._store.objects.get(weights_key(stored.sha256) if frozen else key)
@@ -732,7 +732,7 @@ class SessionChecker:
         if message.instance != self._open_instance:
             self._open_instance, self._open = message.instance, {}
             placement = {v: str(s.peer) for v, s in self._placements[message.instance].placement.items()}
-            self._done_before = done_before(self._oracle.network.segments(placement))
+            self._done_before = done_before(self._oracle.model.segments(placement))
             self._ever_opened: set[tuple[int, int]] = set()
         key = (message.step, message.microbatch)
         self.opened = max(self.opened, message.step)

@@ -15,7 +15,7 @@ from functools import partial
 from dcnr.ids import DatasetId, VNodeId
 from dcnr.model.graph import json_bytes
 from dcnr.model.metrics import classifier, top_k
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.recipe.columns import reading
 from dcnr.model.recipe.recipe import Recipe, grad_scale, step_loss
 from dcnr.model.recipe.rows import microbatch_rows
@@ -55,9 +55,9 @@ def rows_digest(dataset: DatasetId, split: str, rows: Sequence[int], column: str
     return 2 * digest("rows", dataset, split, column, *rows)
 
 
-def columns_read(network: Network) -> tuple[str, ...]:
+def columns_read(model: Model) -> tuple[str, ...]:
     """Return the names of the dataset columns that a model's inputs and losses read, each once."""
-    inputs, costs = network.definition.inputs, network.definition.costs
+    inputs, costs = model.definition.inputs, model.definition.costs
     return tuple(dict.fromkeys((*(entry.column for entry in inputs), *(cost.target for cost in costs))))
 
 
@@ -97,19 +97,19 @@ class ForwardPass:
 class HashKernels:
     """Hash formulas that stand in for the forward, backward and optimizer kernels of one model."""
 
-    def __init__(self, network: Network, seed: int) -> None:
-        self.network = network
+    def __init__(self, model: Model, seed: int) -> None:
+        self.model = model
         self.seed = seed
-        self.costs = {c.node_id: c for c in network.definition.costs}
+        self.costs = {c.node_id: c for c in model.definition.costs}
         self.updated = tuple(
             info.node.id
-            for info in sorted(network.vnodes.values(), key=lambda info: info.position)
-            if info.trainable and network.uses(info.node.id)
+            for info in sorted(model.vnodes.values(), key=lambda info: info.position)
+            if info.trainable and model.uses(info.node.id)
         )
         """VNodes whose weights ever change, in the order of ``nodes``."""
-        self.uses = {holder: network.uses(holder) for holder in self.updated}
+        self.uses = {holder: model.uses(holder) for holder in self.updated}
         self.stateful = tuple(
-            info.node.id for info in sorted(network.vnodes.values(), key=lambda info: info.position) if info.parameters
+            info.node.id for info in sorted(model.vnodes.values(), key=lambda info: info.position) if info.parameters
         )
 
     def holders(self, info: VNodeInfo) -> list[VNodeId]:
@@ -122,7 +122,7 @@ class HashKernels:
 
     def initial(self, vnode: VNodeId) -> Digest:
         """Return a VNode's initial weights. Constant initializations are equal for equal shapes, so two VNodes may share a state object."""
-        parameters = self.network.vnodes[vnode].parameters
+        parameters = self.model.vnodes[vnode].parameters
         shapes = [(p.name, p.shape, p.init) for p in parameters]
         if all(p.init != "normal" for p in parameters):
             return digest("init", shapes)
@@ -146,7 +146,7 @@ class HashKernels:
         """Compute VNodes in order, from the tensors on ``edges``, the model's inputs by VNode and slot, and the targets of losses."""
         passed = ForwardPass(dict(edges))
         for vnode in vnodes:
-            info = self.network.vnodes[vnode]
+            info = self.model.vnodes[vnode]
             inputs = [
                 entering[vnode, slot] if edge is None else passed.edges[edge] for slot, edge in enumerate(info.in_edges)
             ]
@@ -165,12 +165,12 @@ class HashKernels:
         """Add the gradients of a forward pass's edges to ``gradients``. Returns the weight gradient of each VNode that has one."""
         of_weights = {}
         for vnode, (read, saved) in reversed(passed.seen.items()):
-            info = self.network.vnodes[vnode]
+            info = self.model.vnodes[vnode]
             incoming = self.incoming(info, gradients)
             if incoming is None:
                 continue
             for slot, edge in enumerate(info.in_edges):
-                if edge is not None and edge in self.network.gradient_edges:
+                if edge is not None and edge in self.model.gradient_edges:
                     gradients[edge] = digest("grad", vnode, slot, read, saved, incoming)
             if self.holders(info):
                 of_weights[vnode] = digest("weight", vnode, read, saved, incoming)
@@ -191,7 +191,7 @@ class HashKernels:
             return digest("seed", cost.name, cost.weight)
         slots = []
         for edges in info.out_edges:
-            bearing = [gradients[e] for e in edges if e in self.network.gradient_edges]
+            bearing = [gradients[e] for e in edges if e in self.model.gradient_edges]
             slots.append(total(bearing) if bearing else "0")
         return None if all(s == "0" for s in slots) else digest("incoming", *slots)
 
@@ -214,19 +214,19 @@ class DatasetInfo:
     rows_train: int
 
 
-def trained(network: Network, recipe: Recipe) -> Network:
+def trained(model: Model, recipe: Recipe) -> Model:
     """Return a model with the rewrites that a recipe asks for, such as LoRA, unless it has them already."""
-    applied = set(recipe.rewrites) <= {*network.rewrites, network.lora}
-    return network if applied else rewritten(network, (*TRAINING, *recipe.rewrites))
+    applied = set(recipe.rewrites) <= {*model.rewrites, model.lora}
+    return model if applied else rewritten(model, (*TRAINING, *recipe.rewrites))
 
 
 class Oracle:
     """The reference run: computes a session's expected values in one loop, without processes or faults. Steps are computed lazily."""
 
-    def __init__(self, network: Network, recipe: Recipe, rows: DatasetInfo) -> None:
-        network = trained(network, recipe)
-        self.network, self.recipe, self.rows = reading(network, recipe.columns), recipe, rows
-        self.kernels = HashKernels(self.network, recipe.seed)
+    def __init__(self, model: Model, recipe: Recipe, rows: DatasetInfo) -> None:
+        model = trained(model, recipe)
+        self.model, self.recipe, self.rows = reading(model, recipe.columns), recipe, rows
+        self.kernels = HashKernels(self.model, recipe.seed)
         self.states: list[dict[VNodeId, Digest]] = [{v: self.kernels.initial(v) for v in self.kernels.stateful}]
         self.tensors: dict[tuple[int, Direction, int, int], Digest] = {}
         """Expected digest of each tensor, by (edge, direction, step, microbatch)."""
@@ -243,7 +243,7 @@ class Oracle:
 
     def stored(self, vnode: VNodeId, step: int) -> State:
         """The state of a VNode that a checkpoint of ``step`` must contain, according to the reference run."""
-        delayed = self.recipe.delay and vnode not in self.network.frozen
+        delayed = self.recipe.delay and vnode not in self.model.frozen
         earlier = self.state(self.recipe.forward_version(step + 1))[vnode] if delayed else ""
         return State(vnode=vnode, weights=self.state(step)[vnode], version=self.version(vnode, step), earlier=earlier)
 
@@ -254,7 +254,7 @@ class Oracle:
     def loss(self, step: int) -> float:
         """Return the loss of a whole step, as reported to clients."""
         self.state(step)
-        costs = self.network.definition.costs
+        costs = self.model.definition.costs
         losses = [
             [self.losses[cost.node_id, step, microbatch] for microbatch in range(self.recipe.microbatches)]
             for cost in costs
@@ -297,9 +297,9 @@ class Oracle:
         """Compute a microbatch as a contributor does. Returns its losses, the gradient of each use of a weight, and the columns read."""
         rows, passed, _, of_weights = self._pass(step, microbatch, weights)
         return (
-            tuple(passed.losses[cost.node_id] for cost in self.network.definition.costs),
+            tuple(passed.losses[cost.node_id] for cost in self.model.definition.costs),
             of_weights,
-            tuple(rows_digest(self.rows.dataset, "train", rows, name) for name in columns_read(self.network)),
+            tuple(rows_digest(self.rows.dataset, "train", rows, name) for name in columns_read(self.model)),
         )
 
     def evaluation(self, step: int, rows: int) -> tuple[float, tuple[float, ...]]:
@@ -309,22 +309,22 @@ class Oracle:
             self._forward(weights, "validation", range(first, min(first + size, rows)), number, 0)
             for number, first in enumerate(range(0, rows, size), start=1)
         ]
-        costs = self.network.definition.costs
+        costs = self.model.definition.costs
         loss = sum(c.weight * sum(batch.losses[c.node_id] for batch in batches) for c in costs)
-        cost, k = classifier(self.network), top_k(self.network, self.recipe.eval_top_k)
+        cost, k = classifier(self.model), top_k(self.model, self.recipe.eval_top_k)
         if cost is None:
             return loss, ()
         counts = [self.kernels.correct(batch.outputs[cost.node_id], k) for batch in batches]
-        targets = rows * self.network.cost_targets()[costs.index(cost)].elements
+        targets = rows * self.model.cost_targets()[costs.index(cost)].elements
         return loss, tuple(sum(column) / targets for column in zip(*counts, strict=True))
 
     def _forward(
         self, weights: Mapping[VNodeId, Digest], split: str, rows: Sequence[int], step: int, first_row: int
     ) -> ForwardPass:
-        definition, column = self.network.definition, partial(rows_digest, self.rows.dataset, split, rows)
+        definition, column = self.model.definition, partial(rows_digest, self.rows.dataset, split, rows)
         entering = {(entry.node_id, entry.slot_id): column(entry.column) for entry in definition.inputs}
         targets = {cost.node_id: column(cost.target) for cost in definition.costs}
-        return self.kernels.forward(self.network.order, weights, {}, entering, targets, step, first_row)
+        return self.kernels.forward(self.model.order, weights, {}, entering, targets, step, first_row)
 
     def _pass(
         self, step: int, microbatch: int, weights: Mapping[VNodeId, Digest]

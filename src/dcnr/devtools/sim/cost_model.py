@@ -15,7 +15,7 @@ from dcnr.devtools.sim.compute import columns_read
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.worker import KernelError
 from dcnr.ids import SessionId, Sha256
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.recipe.rows import microbatch_rows
 from dcnr.orchestrator.placement.data_parallel import ModelCosts
@@ -40,16 +40,16 @@ def _version(step: int) -> str:
 class CostModel:
     """Compute costs and object sizes of one session, shared by all its simulated workers."""
 
-    def __init__(self, network: Network, recipe: Recipe, costs: ModelCosts, lengths: Sequence[int] = ()) -> None:
+    def __init__(self, model: Model, recipe: Recipe, costs: ModelCosts, lengths: Sequence[int] = ()) -> None:
         """``lengths``: the tokens of each example of a chat dataset."""
-        self.network, self.costs, self._recipe, self._lengths = network, costs, recipe, lengths
+        self.model, self.costs, self._recipe, self._lengths = model, costs, recipe, lengths
         self.microbatches, self.delay = recipe.microbatches, recipe.delay
-        self.columns = columns_read(network)
-        self.losses = (1.0,) * len(network.definition.costs)
+        self.columns = columns_read(model)
+        self.losses = (1.0,) * len(model.definition.costs)
         self.weights_bytes = (1 + recipe.delay) * sum(
-            info.parameter_bytes for vnode, info in network.vnodes.items() if vnode not in network.frozen
+            info.parameter_bytes for vnode, info in model.vnodes.items() if vnode not in model.frozen
         )
-        self.state_bytes = {vnode: stored_state_bytes(network, recipe, [vnode]) for vnode in network.vnodes}
+        self.state_bytes = {vnode: stored_state_bytes(model, recipe, [vnode]) for vnode in model.vnodes}
 
     def size(self, step: int, microbatch: int) -> float:
         """Returns the tokens of a microbatch as a multiple of the mean."""
@@ -162,7 +162,7 @@ class CostModelExecutor:
                 return t.Credited(missing=())
             case t.WriteSum(step=step, slices=slices):
                 added = tuple(sorted(self._sums.pop(step, ())))
-                offered = offer_for(self._model.network, self._process.capabilities)
+                offered = offer_for(self._model.model, self._process.capabilities)
                 kernels = offered.portable_class if self.portable else offered.contributing_class
                 kernels = self._process.name if any(self._on_gpu[step, each] for each in added) else kernels
                 written = tuple(self._write_sum(step, n, slices, added, kernels) for n in range(slices if added else 0))

@@ -129,7 +129,7 @@ class ModelExecutor:
                 return self._write_states(self._oracle, vnodes)
             case t.WriteWeights(slices=slices):
                 earlier = {VNodeId(_EARLIER + vnode): each for vnode, each in self._earlier().items()}
-                frozen = self._oracle.network.frozen
+                frozen = self._oracle.model.frozen
                 own = {
                     k: each for k, each in (self._weights | earlier).items() if k.removeprefix(_EARLIER) not in frozen
                 }
@@ -180,7 +180,7 @@ class ModelExecutor:
         self.session, self._updates = task.session, task.updates
         if recipe.int8_base:  # Its kernels are the same on every CPU.
             self._kernels = self._gpu = ""
-        if unnamed := oracle.network.frozen.difference(dict(task.states)):
+        if unnamed := oracle.model.frozen.difference(dict(task.states)):
             raise Violation("Frozen", f"{min(unnamed)} is not loaded from its release")
         weights = {vnode: oracle.kernels.initial(vnode) for vnode in oracle.kernels.stateful}
         for vnode, sha256 in task.states:
@@ -192,7 +192,7 @@ class ModelExecutor:
         earlier = {vnode: weights.get(VNodeId(_EARLIER + vnode), each) for vnode, each in self._weights.items()}
         self._steps = {task.step + 1: _StepGradients(weights=earlier)}
         self._advance_to(oracle, task.step)
-        columns = columns_read(oracle.network)
+        columns = columns_read(oracle.model)
         read = _version(recipe.forward_version(task.step + 1), self._steps[task.step + 1].weights)
         return t.Opened(columns=columns, version=_version(self.step, self._weights), earlier=read, seconds=0.0)
 
@@ -209,7 +209,7 @@ class ModelExecutor:
                 raise Violation("Oracle", f"a process has other weights for step {number} than the oracle")
 
     def _write_states(self, oracle: Oracle, vnodes: tuple[VNodeId, ...]) -> t.StatesWritten:
-        if frozen := oracle.network.frozen.intersection(vnodes):
+        if frozen := oracle.model.frozen.intersection(vnodes):
             raise Violation("Frozen", f"the state of {min(frozen)} is written")
         written = []
         for vnode in vnodes:

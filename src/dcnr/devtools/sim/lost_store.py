@@ -260,7 +260,7 @@ def run_lost_store(
     plan = _plan(seed, only or Only())
     world = TwoStores(seed, plan, load(tuple(patches)), trace)
     script, violation = _LossScript(world, plan), None
-    allowance_us = 120 * S + 2 * plan.recipe.steps * slowest_us(plan, world.oracles[0].network)
+    allowance_us = 120 * S + 2 * plan.recipe.steps * slowest_us(plan, world.oracles[0].model)
     try:
         if not world.run(lambda: script.last_us + allowance_us, script.done):
             ended = script.client is not None and script.client.ended

@@ -25,7 +25,7 @@ from dcnr.devtools.sim.world import World
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key, public_key
 from dcnr.model.recipe.recipe import FEATURES, LORA_INT8
 from dcnr.orchestrator.placement.problem import Candidate, Problem, training_problem
@@ -113,7 +113,7 @@ def columns(context: int) -> dict[str, tuple[tuple[int, ...], str]]:
     return dict.fromkeys(("x", "y", "z"), ((4,), "float32"))
 
 
-def pnode_memory(plan: Scenario, network: Network, solve: Any) -> int:
+def pnode_memory(plan: Scenario, model: Model, solve: Any) -> int:
     """Return the memory of each PNode: plenty, or so little that only all of them together can hold the model for one session."""
     if plan.memory_share == 0:
         return 1 << 32
@@ -124,7 +124,7 @@ def pnode_memory(plan: Scenario, network: Network, solve: Any) -> int:
             for n in range(plan.pnodes)
         ]
         problems = [
-            training_problem(trained(network, recipe), recipe, candidates, window_extra=plan.limits.window_extra)
+            training_problem(trained(model, recipe), recipe, candidates, window_extra=plan.limits.window_extra)
             for recipe in plan.recipes
         ]
         if not any(isinstance(solve(problem), str) for problem in problems):
@@ -158,18 +158,18 @@ def _scattered(solve: Any, draw: random.Random, spares_trusted: bool, problem: P
     answer = solve(problem)
     if isinstance(answer, str) or answer.data_parallel:
         return answer
-    network = problem.network
+    model = problem.model
     classes = {c.numeric_class for c in problem.candidates if c.peer in set(answer.spots.values())}
     hosts = [c for c in problem.candidates if c.numeric_class in classes]
     peers = [c.peer for c in hosts if not (spares_trusted and c.trusted)] or [c.peer for c in hosts]
     if len(classes) > 1 or problem.only is not None:
         return answer
     spots = {}
-    for unit in network.placement_units():
+    for unit in model.placement_units():
         peer = draw.choice(peers)
-        spots.update({v: peer for group in unit for v in network.groups[group].vnodes})
-    spots = {v: spots[v] for v in network.vnodes}
-    segments = network.segments({v: str(p) for v, p in spots.items()})
+        spots.update({v: peer for group in unit for v in model.groups[group].vnodes})
+    spots = {v: spots[v] for v in model.vnodes}
+    segments = model.segments({v: str(p) for v, p in spots.items()})
     return replace(answer, spots=spots, window=draw.randint(1, len(segments) + 2), why=dict.fromkeys(spots, "drawn"))
 
 
@@ -223,7 +223,7 @@ class ScenarioWorld(World):
             else solve,
             columns=columns(plan.context),
             not_finite=not_finite,
-            patience_us=2 * slowest_us(plan, oracles[0].network) + 8_000_000 if checks_delays else 0,
+            patience_us=2 * slowest_us(plan, oracles[0].model) + 8_000_000 if checks_delays else 0,
             move_us=2_000_000 + 4 * plan.keep_us[1] + 40 * plan.store_delay_us[1] + 20 * plan.latency_us[1],
             community=plan.community,
             trace=trace,
@@ -319,7 +319,7 @@ class ScenarioWorld(World):
 
 def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResult:
     world = ScenarioWorld(plan, seed, machines, trace, checks_delays=True)
-    network, manifest, oracles, not_finite = world.model, world.manifest, world.oracles, world.not_finite
+    model, manifest, oracles, not_finite = world.model, world.manifest, world.oracles, world.not_finite
     world.store.objects[manifest_key(manifest.id)] = manifest.to_bytes()
     orchestrators = [world.add_orchestrator(number) for number in range(plan.orchestrators)]
     pnodes = [world.add_pnode(number) for number in range(plan.pnodes)]
@@ -341,7 +341,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
         for n in range(len(oracles))
     ]
     for number, each in enumerate(oracles if released else (), 1):
-        world.store.objects.update(releases.stored(f"release {number}", network, each, number, manifest.tokenizer))
+        world.store.objects.update(releases.stored(f"release {number}", model, each, number, manifest.tokenizer))
     # A modified scenario may have left no PNode that can serve inference requests.
     questions = 0 if plan.liars or plan.memory_share else plan.questions
     if questions:
@@ -371,7 +371,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
             return True
         return not world.checker.stuck_flows() and not any(p.table.live() for p in world.live_processes())
 
-    allowance_us = _allowance_us(plan, oracles[0].network)
+    allowance_us = _allowance_us(plan, oracles[0].model)
     violation = None
     try:
         for process in (*orchestrators, *older, *(pnode for pnode in pnodes if pnode not in faults.late)):
@@ -412,17 +412,17 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     )
 
 
-def _allowance_us(plan: Scenario, network: Network) -> int:
+def _allowance_us(plan: Scenario, model: Model) -> int:
     """Return the time allowed after the last fault: 3 x (timeouts + slowest step), plus the steps of all sessions."""
-    slowest = slowest_us(plan, network)
+    slowest = slowest_us(plan, model)
     limits = plan.limits
     timeouts_s = limits.red_after_s + limits.recover_wait_s + limits.link_grace_s + limits.transfer_timeout_s
     return int(3 * (timeouts_s * 1e6 + slowest)) + sum(recipe.steps for recipe in plan.recipes) * slowest
 
 
-def slowest_us(plan: Scenario, network: Network) -> int:
+def slowest_us(plan: Scenario, model: Model) -> int:
     """Return an upper bound on the duration of a step with its checkpoint."""
-    tasks = 3 * len(network.vnodes) + 3
+    tasks = 3 * len(model.vnodes) + 3
     return (
         sum(recipe.microbatches for recipe in plan.recipes) * tasks * (plan.compute_us[1] * 4 + 2 * plan.latency_us[1])
         + 40 * plan.store_delay_us[1]

@@ -138,8 +138,8 @@ class ScaleSetting:
                 upload_bytes_per_s=self.line.up_bytes_per_s,
             )
             candidates.append(replace(pnode, operator="operator" if certified else ""))
-        network = rewritten(analyse(self.definition), (*TRAINING, *self.recipe.rewrites))
-        problem = training_problem(network, self.recipe, candidates, window_extra=self.limits.window_extra)
+        model = rewritten(analyse(self.definition), (*TRAINING, *self.recipe.rewrites))
+        problem = training_problem(model, self.recipe, candidates, window_extra=self.limits.window_extra)
         return replace(problem, fill=fill_of(self.dataset()[0], self.recipe))
 
     def dataset(self) -> tuple[Manifest, dict[str, bytes]]:
@@ -224,7 +224,7 @@ class ScaleWorld(Driver):
         self._setting = setting
         self._clock = clock
         problem = setting.problem()
-        self._sizes = CostModel(problem.network, setting.recipe, costs_of(problem), setting.lengths)
+        self._sizes = CostModel(problem.model, setting.recipe, costs_of(problem), setting.lengths)
         pause_us = round(1e6 * _PAUSE_BYTES / setting.line.up_bytes_per_s)
         self._lines = SharedBandwidth(self, pause_us, _ORCHESTRATOR if setting.relay else "")
         columns = dict.fromkeys(self._sizes.columns, ((setting.context,), "int64"))

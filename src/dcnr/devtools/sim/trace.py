@@ -23,7 +23,7 @@ _LONG = 60
 
 @cache
 def _names(kind: Hashable) -> tuple[str, ...]:
-    return tuple(f.name for f in fields(cast(Any, kind)) if f.name not in _LEFT_OUT)
+    return tuple(f.name for f in fields(cast(Any, kind)) if f.name not in _LEFT_OUT and f.type != "Model")
 
 
 def brief(thing: Any, depth: int = 0) -> str:

@@ -16,7 +16,7 @@ from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import Sha256, VNodeId
 from dcnr.model.int8_memory import checkpoint_bytes, packed_bytes
-from dcnr.model.network import Segment
+from dcnr.model.model import Segment
 from dcnr.model.recipe.recipe import Recipe, grad_scale
 from dcnr.pnode import tasks
 from dcnr.protocol.machine import Handle, TensorRef
@@ -115,11 +115,11 @@ class Executor:
 
     def _load(self, task: tasks.Load) -> tasks.Loaded:
         oracle = self._oracle_by(task.recipe)
-        info = oracle.network.vnodes[task.vnode]
+        info = oracle.model.vnodes[task.vnode]
         if not info.parameters:
             raise KernelError(f"{task.vnode} has no state to load")
         path = dict(task.files).get(task.vnode)
-        if task.vnode in oracle.network.frozen and ((task.source is None and path is None) or task.hashes):
+        if task.vnode in oracle.model.frozen and ((task.source is None and path is None) or task.hashes):
             raise Violation("Frozen", f"{task.vnode} is hashed, or is not loaded from its release")
         if task.source is None and path is None:
             state = State(vnode=task.vnode, weights=oracle.kernels.initial(task.vnode), version=0, oracle=oracle)
@@ -136,7 +136,7 @@ class Executor:
         if task.recipe.delay:
             state.earlier = state.earlier or state.weights
         sha256 = state_sha256(state) if task.hashes else Sha256("")
-        size = packed_bytes(oracle.network, [task.vnode]) or info.parameter_bytes
+        size = packed_bytes(oracle.model, [task.vnode]) or info.parameter_bytes
         return tasks.Loaded(state=self._table.put(state, f"state {task.vnode}", size), sha256=sha256)
 
     def _states(self, states: tasks.States, oracle: Oracle | None = None) -> dict[VNodeId, State]:
@@ -178,8 +178,8 @@ class Executor:
 
     def _forward(self, task: tasks.Forward) -> tasks.ForwardDone:
         segment, oracle = task.segment, self._oracle_by(task.recipe)
-        network, kernels = oracle.network, oracle.kernels
-        definition = network.definition
+        model, kernels = oracle.model, oracle.kernels
+        definition = model.definition
         states = self._states(task.states, oracle)
         if tuple(states) != segment.states:
             raise Violation("VersionRule", f"forward of {segment.vnodes} got states {tuple(states)}")
@@ -216,9 +216,9 @@ class Executor:
                 passed=passed,
                 reads=tuple(h for _, h in task.states),
             )
-            size = sum(network.vnodes[v].activation_bytes_per_row for v in segment.vnodes) * oracle.recipe.rows
-            if network.int8_base:
-                size = checkpoint_bytes(network, segment.vnodes) * oracle.recipe.rows
+            size = sum(model.vnodes[v].activation_bytes_per_row for v in segment.vnodes) * oracle.recipe.rows
+            if model.int8_base:
+                size = checkpoint_bytes(model, segment.vnodes) * oracle.recipe.rows
             saved = self._table.put(kept, f"saved {segment.vnodes} {task.step}/{task.microbatch}", size)
         return tasks.ForwardDone(
             outputs=outputs,
@@ -231,8 +231,8 @@ class Executor:
         )
 
     def _edge_tensor(self, oracle: Oracle, edge: int, value: Digest, note: str) -> TensorRef:
-        source = oracle.network.definition.edges[edge]
-        spec = oracle.network.vnodes[source.source].outputs[source.source_slot]
+        source = oracle.model.definition.edges[edge]
+        spec = oracle.model.vnodes[source.source].outputs[source.source_slot]
         return self._table.tensor(
             value, f"{note} edge {edge}", (oracle.recipe.rows, *spec.shape), spec.dtype, digest=value
         )
@@ -241,7 +241,7 @@ class Executor:
         segment, saved = task.segment, self._table.get(task.saved)
         assert isinstance(saved, Saved)
         oracle = saved.oracle
-        network, kernels = oracle.network, oracle.kernels
+        model, kernels = oracle.model, oracle.kernels
         states = self._states(task.states, oracle)
         if (saved.step, saved.microbatch, saved.segment.vnodes) != (task.step, task.microbatch, segment.vnodes):
             raise Violation(
@@ -250,7 +250,7 @@ class Executor:
         self._check_versions(oracle, states, task.step, f"backward of {segment.vnodes}")
         gradients = {e: self._table.get(t.handle) for e, t in zip(segment.grads_in, task.grads, strict=True)}
         for vnode, value in kernels.backward(saved.passed, gradients).items():
-            for holder in kernels.holders(network.vnodes[vnode]):
+            for holder in kernels.holders(model.vnodes[vnode]):
                 self._add(states[holder], vnode, task.step, task.microbatch, value)
         self._table.release(task.saved)
         grads = tuple(self._edge_tensor(oracle, e, gradients[e], "gradient") for e in segment.grads_out)
@@ -323,10 +323,10 @@ class Executor:
         copies = []
         for vnode, state in self._states(task.states).items():
             assert state.oracle is not None
-            if vnode in state.oracle.network.frozen:
+            if vnode in state.oracle.model.frozen:
                 raise Violation("Frozen", f"{vnode} is copied for a snapshot")
             copy = replace(state, sums={})
-            size = state.oracle.network.vnodes[vnode].parameter_bytes
+            size = state.oracle.model.vnodes[vnode].parameter_bytes
             copies.append((vnode, self._table.put(copy, f"copy {vnode} {state.version}", size)))
         return tasks.SnapshotDone(copies=tuple(copies))
 

@@ -24,7 +24,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.checks import MORE
 from dcnr.model.graph import UNSPECIFIED, CostSpec, Definition, Edge, InputSpec, MetricSpec, Node, OutputSpec, Position
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.types import cut, takes_text
 
 _PRECISIONS = ("precision", "param_precision", "activation_precision")
@@ -50,20 +50,20 @@ def load_network(source: Path | str) -> Definition:
     return load_analysed(source).definition
 
 
-def load_analysed(source: Path | str) -> Network:
+def load_analysed(source: Path | str) -> Model:
     """Load and validate a model file (``Path``) or YAML text (``str``).
 
     Raises :class:`~dcnr.errors.InvalidNetwork` with all problems in line order, :class:`~dcnr.errors.UsageError` for an unreadable file.
     """
     file = source.name if isinstance(source, Path) else ""
     text = _text(source)
-    network, problems = _analysed(text, file)
-    if problems or network is None:
+    model, problems = _analysed(text, file)
+    if problems or model is None:
         raise InvalidNetwork(_sorted(problems, file))
-    return network
+    return model
 
 
-def _analysed(text: str, file: str) -> tuple[Network | None, list[str]]:
+def _analysed(text: str, file: str) -> tuple[Model | None, list[str]]:
     """Parse and validate a model file's text. Returns the model, or ``None``, and all problems."""
     parser = _FileParser(file)
     definition = parser.definition(text)

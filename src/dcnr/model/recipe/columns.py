@@ -16,7 +16,7 @@ from dcnr.base.name_lists import nearest
 from dcnr.errors import InvalidData, UsageError
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import CostSpec, Definition, InputSpec, Position
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import Column, listed
 
 Pairs = tuple[tuple[str, str], ...]
@@ -54,9 +54,9 @@ def _folded(name: str) -> str:
     return " ".join(normalize("NFC", visible.casefold()).split())
 
 
-def reading(network: Network, columns: Pairs) -> Network:
+def reading(model: Model, columns: Pairs) -> Model:
     """Returns the model with its inputs and loss targets bound to the given dataset columns. The model's id stays."""
-    return replace(network, definition=applied(network.definition, columns)) if columns else network
+    return replace(model, definition=applied(model.definition, columns)) if columns else model
 
 
 def applied(definition: Definition, columns: Pairs) -> Definition:

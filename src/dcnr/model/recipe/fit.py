@@ -9,7 +9,7 @@ from dcnr.errors import InvalidData, InvalidNetwork, UsageError
 from dcnr.ids import VNodeId
 from dcnr.model.graph import Definition
 from dcnr.model.metrics import classes, top_k_problem
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.positions import declared_length, with_context
 from dcnr.model.recipe.columns import (
     AvailableColumns,
@@ -43,9 +43,9 @@ def fitted(recipe: Recipe, manifest: Manifest) -> Recipe:
     return replace(recipe, context=manifest.chat_length, trim_padding=True)
 
 
-def sized(network: Network, context: int) -> Network:
+def sized(model: Model, context: int) -> Model:
     """Returns the model with input rows of ``context`` tokens; 0 = as declared. Raises :class:`InvalidNetwork` if it cannot have them."""
-    return with_context(network, context) if context else network
+    return with_context(model, context) if context else model
 
 
 def row_length(definition: Definition, manifest: Manifest) -> int:
@@ -82,13 +82,13 @@ def _offered(manifest: Manifest, context: int) -> list[Column]:
     return [column for column in manifest.columns_for(context) if column.name not in kept]
 
 
-def conversions(network: Network, data: Sequence[Column], columns: Pairs) -> dict[str, Column]:
+def conversions(model: Model, data: Sequence[Column], columns: Pairs) -> dict[str, Column]:
     """Returns the columns in ``data`` that the model reads in another dtype or shape, with the dtype and shape that it needs."""
-    definition = applied(network.definition, columns)
+    definition = applied(model.definition, columns)
     stored = {column.name: column for column in data}
     needs: dict[str, set[Column]] = {}
     read = [(entry.column, entry.dtype, entry.shape) for entry in definition.inputs]
-    targets = zip(definition.costs, network.cost_targets(), strict=True)
+    targets = zip(definition.costs, model.cost_targets(), strict=True)
     for name, dtype, shape in [*read, *((cost.target, target.dtype, target.shape) for cost, target in targets)]:
         if name in stored:
             needed = Column(name=name, dtype=dtype, shape=shape)
@@ -96,7 +96,7 @@ def conversions(network: Network, data: Sequence[Column], columns: Pairs) -> dic
     return {name: dtypes.pop() for name, dtypes in needs.items() if len(dtypes) == 1 and stored[name] not in dtypes}
 
 
-def context_of(network: Network, manifest: Manifest, recipe: Recipe) -> int:
+def context_of(model: Model, manifest: Manifest, recipe: Recipe) -> int:
     """Checks that a dataset fits the model and the :func:`fitted` recipe. Returns the sequence length for text, 0 for columns.
 
     Raises :class:`InvalidData` if a column is missing or has another dtype or shape, the model lacks tokens of the tokenizer, or there are
@@ -106,13 +106,13 @@ def context_of(network: Network, manifest: Manifest, recipe: Recipe) -> int:
         raise UsageError(
             f"dataset {manifest.name!r} has chat examples, so the recipe needs context={manifest.chat_length} and trim_padding=True"
         )
-    network = sized(network, recipe.context)
-    definition = applied(network.definition, recipe.columns)
+    model = sized(model, recipe.context)
+    definition = applied(model.definition, recipe.columns)
     context = row_length(definition, manifest)
     columns = _offered(manifest, context)
     named = {c.name: c for c in columns}
     mapped = dict(recipe.columns)
-    if unknown := mapped.keys() - {i.name for i in definition.inputs} - {c.target for c in network.definition.costs}:
+    if unknown := mapped.keys() - {i.name for i in definition.inputs} - {c.target for c in model.definition.costs}:
         raise UsageError(f"columns: model {definition.name!r} has no input and no target {min(unknown)!r}")
     needs: list[tuple[str, str, str, Column | None, str, tuple[int, ...]]] = []
     for entry in definition.inputs:
@@ -120,8 +120,8 @@ def context_of(network: Network, manifest: Manifest, recipe: Recipe) -> int:
         first = entry.column == entry.name and entry.name not in mapped
         stored = input_column(columns, entry.column) if first else named.get(entry.column)
         needs.append((f"input {entry.name!r}", entry.name, entry.column, stored, entry.dtype, entry.shape))
-    targets = network.cost_targets()
-    for written, cost, target in zip(network.definition.costs, definition.costs, targets, strict=True):
+    targets = model.cost_targets()
+    for written, cost, target in zip(model.definition.costs, definition.costs, targets, strict=True):
         stored = named.get(cost.target)
         needs.append((f"cost {cost.name!r}", written.target, cost.target, stored, target.dtype, target.shape))
     offered = described(f"dataset {manifest.name!r}", columns)
@@ -131,8 +131,8 @@ def context_of(network: Network, manifest: Manifest, recipe: Recipe) -> int:
         if (column.dtype, column.shape) != (dtype, shape):
             raise InvalidData(misfit(what, column, dtype, shape, offered))
     if manifest.tokenizer is not None:
-        _check_vocabulary(network, manifest.tokenizer.vocab)
-    _check_classes(network, definition, manifest)
+        _check_vocabulary(model, manifest.tokenizer.vocab)
+    _check_classes(model, definition, manifest)
     rows = manifest.rows("train", context)
     if rows < recipe.batch_size:
         of = f" of {context} tokens" if context else ""
@@ -145,16 +145,16 @@ def context_of(network: Network, manifest: Manifest, recipe: Recipe) -> int:
             "the data (`dcnr data add --split 0.1`, or in Python net.add_data(data, split=0.1)), or train without evaluation",
             argument="eval_every",
         )
-    if problem := top_k_problem(network, recipe.eval_top_k):
+    if problem := top_k_problem(model, recipe.eval_top_k):
         raise UsageError(f"eval_top_k: {problem}", argument="eval_top_k")
     return context
 
 
-def _check_classes(network: Network, definition: Definition, manifest: Manifest) -> None:
+def _check_classes(model: Model, definition: Definition, manifest: Manifest) -> None:
     """Check that costs have as many classes as the columns with labels that they read."""
     labels = {entry.column: len(entry.labels) for entry in manifest.classes}
     for cost in definition.costs:
-        known, count = classes(network, cost), labels.get(cost.target, 0)
+        known, count = classes(model, cost), labels.get(cost.target, 0)
         if known < count:
             raise InvalidData(
                 f"cost {cost.name!r} has {known} classes, but column {cost.target!r} of dataset {manifest.name!r} has {count}: "
@@ -162,9 +162,9 @@ def _check_classes(network: Network, definition: Definition, manifest: Manifest)
             )
 
 
-def _check_vocabulary(network: Network, tokens: int) -> None:
+def _check_vocabulary(model: Model, tokens: int) -> None:
     """Check that every embedder has all ``tokens``, and every classification cost has as many classes."""
-    for info in network.vnodes.values():
+    for info in model.vnodes.values():
         # Integers come from the text, also after views.
         known = info.settings.get("vocab_size")
         if isinstance(known, int) and known < tokens and any(spec.dtype == "int64" for spec in info.inputs):
@@ -172,8 +172,8 @@ def _check_vocabulary(network: Network, tokens: int) -> None:
                 f"VNode {info.node.id!r} has {known} tokens, but the dataset's tokenizer has {tokens}: set its vocab_size to at "
                 f"least {tokens}, or add the text with a smaller tokenizer"
             )
-    for cost, target in zip(network.definition.costs, network.cost_targets(), strict=True):
-        known = classes(network, cost)
+    for cost, target in zip(model.definition.costs, model.cost_targets(), strict=True):
+        known = classes(model, cost)
         if target.dtype == "int64" and known < tokens:
             raise InvalidData(
                 f"cost {cost.name!r} has {known} classes, but the dataset's tokenizer has {tokens} tokens: the model must "
@@ -181,13 +181,13 @@ def _check_vocabulary(network: Network, tokens: int) -> None:
             )
 
 
-def same_weights(network: Network, source: Network, whose: str = "session") -> None:
+def same_weights(model: Model, source: Model, whose: str = "session") -> None:
     """Raises :class:`InvalidNetwork` with every difference, unless both models have the same VNodes with parameters of the same names,
-    shapes and dtypes, so that the weights of ``source`` fit ``network``. ``whose`` names the source in messages.
+    shapes and dtypes, so that the weights of ``source`` fit ``model``. ``whose`` names the source in messages.
 
     They are compared as written in their files, which users know. They must also be rewritten alike, because states belong to that form.
     """
-    mine, theirs = _weights(network), _weights(source)
+    mine, theirs = _weights(model), _weights(source)
     problems = []
     for name in dict.fromkeys((*mine, *theirs)):
         here, there = mine.get(name), theirs.get(name)
@@ -198,12 +198,12 @@ def same_weights(network: Network, source: Network, whose: str = "session") -> N
         elif here != there:
             problems.append(f"{name}: the model has {_shown(here)}, the {whose} {_shown(there)}")
     if not problems:
-        stacks = dict.fromkeys((*network.heads, *source.heads))
+        stacks = dict.fromkeys((*model.heads, *source.heads))
         problems = [
-            f"VNode {stack!r}: the model computes {_computed(network, stack)}, the {whose} {_computed(source, stack)}; "
+            f"VNode {stack!r}: the model computes {_computed(model, stack)}, the {whose} {_computed(source, stack)}; "
             "expected the same form. For example, a metric or an output of a single head prevents that heads are merged"
             for stack in stacks
-            if network.heads.get(stack) != source.heads.get(stack)
+            if model.heads.get(stack) != source.heads.get(stack)
         ]
     if problems:
         raise InvalidNetwork(problems)
@@ -213,19 +213,19 @@ _Parameter = tuple[str, tuple[int, ...]]
 """The dtype or GGUF tensor type, and the shape of a parameter tensor."""
 
 
-def _weights(network: Network) -> dict[str, _Parameter]:
+def _weights(model: Model) -> dict[str, _Parameter]:
     run = {
         f"{vnode}.{spec.name}": (spec.tensor_type or spec.dtype, spec.shape)
-        for vnode, info in network.vnodes.items()
+        for vnode, info in model.vnodes.items()
         for spec in info.parameters
     }
-    return as_written(network, run, lambda whole, first, last: (whole[0], (last - first, *whole[1][1:])))
+    return as_written(model, run, lambda whole, first, last: (whole[0], (last - first, *whole[1][1:])))
 
 
 def _shown(parameter: _Parameter | None) -> str:
     return "nothing" if parameter is None else f"{parameter[0]} {list(parameter[1])}"
 
 
-def _computed(network: Network, stack: VNodeId) -> str:
-    heads = network.heads.get(stack)
+def _computed(model: Model, stack: VNodeId) -> str:
+    heads = model.heads.get(stack)
     return f"heads {', '.join(map(repr, heads))} as one" if heads else "each head separately"

@@ -406,7 +406,7 @@ class Recipe(RecipeOptions):
 
     @property
     def rewrites(self) -> tuple[Rewrite, ...]:
-        """The graph rewrites (:mod:`dcnr.model.rewrite`) that this recipe asks for. A record stores the names from ``Network.rewrites``."""
+        """The graph rewrites (:mod:`dcnr.model.rewrite`) that this recipe asks for. A record stores the names from ``Model.rewrites``."""
         asked = (
             self.context and f"context:{self.context}",
             self.lora,

@@ -11,7 +11,7 @@ from dcnr.community.trust.ledger import SettledWork
 from dcnr.community.trust.readers import Privacy
 from dcnr.community.trust.verdict import MEMORY, NOBODY, AuditorOutcome
 from dcnr.ids import PeerId, SessionId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.audit.evidence import EvidenceArchive
 from dcnr.orchestrator.audit.pipeline.audit import Audit
@@ -40,7 +40,7 @@ EXCUSES_MOST = 6
 class AuditorRequirements:
     """What a PNode needs to audit a pipeline stage."""
 
-    network: Network
+    model: Model
     privacy: Privacy
     """The privacy of the audited session."""
     numeric_class: str
@@ -231,8 +231,8 @@ class Auditors:
             and may_audit(self._effects, peer, query.facts)
             and node.capabilities.memory_bytes >= query.memory_bytes
             and node.operator not in operators
-            and not lacks_torch(query.network, node.capabilities)
-            and (offer_for(query.network, node.capabilities).numeric_class != query.numeric_class) == query.across
+            and not lacks_torch(query.model, node.capabilities)
+            and (offer_for(query.model, node.capabilities).numeric_class != query.numeric_class) == query.across
             and not self._is_slow(peer, audited)
         ]
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from dcnr.ids import PeerId, SessionId
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.pipeline.audit import audit_window
 from dcnr.orchestrator.audit.wrong_result import WrongResult
@@ -78,9 +78,9 @@ class AuditContext:
     auditors: Auditors
     log: SessionLog
     id: SessionId
-    written: Network
+    written: Model
     """The model as written, before rewrites."""
-    network: Network
+    model: Model
     """The model as it is trained, after rewrites."""
     record: Callable[[], Record]
     """Returns the session's record, with later extensions."""
@@ -99,8 +99,8 @@ class AuditContext:
     def auditor_bytes(self, state: SessionState, host: PeerId) -> int:
         """The memory that an auditor needs to recompute the stage of ``host`` in the placement of ``state``."""
         recipe, vnodes = self.record().recipe, [vnode for vnode, peer in state.spots().items() if peer == host]
-        return hosted_bytes(self.network, recipe, vnodes, recipe.rows, audit_window(state), training=True)
+        return hosted_bytes(self.model, recipe, vnodes, recipe.rows, audit_window(state), training=True)
 
     def segments(self, state: SessionState) -> tuple[Segment, ...]:
         """The segments into which the placement of ``state`` divides the model."""
-        return self.network.segments({v: str(peer) for v, peer in state.spots().items()})
+        return self.model.segments({v: str(peer) for v, peer in state.spots().items()})

@@ -63,7 +63,7 @@ class AuditFindings:
             others=[o.receipts[number] for o in outcomes if o.claims[number:] and o.claims[number].result != claimed],
             record=self._context.session.record,
             draws=audit.draws,
-            frozen=self._context.network.frozen,
+            frozen=self._context.model.frozen,
         )
         interval.evidence[peer] = self._auditors.archive.keep(accusation, outcomes)
 
@@ -120,7 +120,7 @@ class AuditFindings:
             instance=interval.instance,
             first=interval.first,
             last=interval.kept.step,
-            flops=TRAINING_FLOPS * rows * sum(self._context.network.vnodes[v].flops_per_row for v in vnodes),
+            flops=TRAINING_FLOPS * rows * sum(self._context.model.vnodes[v].flops_per_row for v in vnodes),
             result=result,
             auditors=auditors,
             evidence=interval.evidence.get(peer, Sha256("")),

@@ -22,7 +22,7 @@ class Collectives:
         self, session: TrainingView, contributes: Callable[[PeerId], bool], advance: Callable[[], None]
     ) -> None:
         self._session, self._contributes, self._advance = session, contributes, advance
-        self.values = trained_values(session.network)
+        self.values = trained_values(session.model)
         self.shards = shard_count(self.values, session.effects.limits.shard_values)
         effects, recipe = session.effects, session.recipe
         base_s, speed = effects.limits.summing_patience_s, effects.limits.exchange_least_bytes_per_s
@@ -31,7 +31,7 @@ class Collectives:
             base_s
             + 2 * (1 + recipe.delay) * sum_bytes(self.values, recipe.gradient_bits or 8, recipe.microbatches) / speed
         )
-        weights_bytes = sum(session.network.vnodes[vnode].parameter_bytes for vnode in session.commits.owned)
+        weights_bytes = sum(session.model.vnodes[vnode].parameter_bytes for vnode in session.commits.owned)
         get_s = base_s + 2 * effects.limits.passed_at_once * weights_bytes / self.shards / speed
         patience = OrderTimeouts(send_s=send_s, get_s=get_s, add_s=base_s)
         self.orders = TransferOrders(effects.nodes.neighbour, lambda: effects.awake, patience, self)

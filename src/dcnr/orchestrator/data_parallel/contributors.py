@@ -78,7 +78,7 @@ def class_of(session: TrainingView, node: Node, before: str = "") -> str:
     """The numeric class in which a PNode contributes to a session; '' = it offers none that the session admits. It keeps the class that it
     had ``before`` if it may, because a change ends its worker process."""
     mixed = session.recipe.mixed and node.descriptor.peer not in session.state.updaters
-    offered = offer_for(session.network, node.capabilities)
+    offered = offer_for(session.model, node.capabilities)
     if mixed and before in offered_classes(offered):
         return before
     return contributor_class(offered, updaters_class(session), mixed=mixed)
@@ -90,19 +90,19 @@ def updaters_class(session: SessionView) -> str:
 
 def obstacle(session: TrainingView, peer: PeerId, node: Node) -> str:
     """The reason why a PNode cannot contribute to a session; '' = it can."""
-    offered = offer_for(session.network, node.capabilities)
+    offered = offer_for(session.model, node.capabilities)
     if not session.access.admits(peer):
         return session.access.why_barred(peer) or "it is not known yet whose it is"
     if not node.available and peer not in session.state.updaters:  # An updater goes on if nobody can take its place.
         return "it is in quarantine" if node.quarantine else "it takes nothing new at the moment"
     if peer in session.avoided:
         return EXCLUDED
-    if lacks_torch(session.network, node.capabilities):
+    if lacks_torch(session.model, node.capabilities):
         return NO_TORCH
     if not offered.contributing_class and not offered.portable_class:
         return "it cannot compute complete models, or is too old"
     # With an int8 base, another numeric class means an older version.
-    if class_of(session, node) or session.network.int8_base:
+    if class_of(session, node) or session.model.int8_base:
         return missing_software(session, node)
     return _other_class(session, offered)
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import groupby, islice
 
 from dcnr.ids import PeerId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment
 from dcnr.orchestrator.placement.numeric_classes import offered_classes
 from dcnr.orchestrator.placement.problem import offer_for
@@ -97,11 +97,11 @@ class Throughput:
         return size > 0 and self.left_s(size, now) < -self.microbatch_s
 
 
-def microbatch_gflops(network: Network, offered: Capabilities, numeric_class: str) -> float:
+def microbatch_gflops(model: Model, offered: Capabilities, numeric_class: str) -> float:
     """The speed that a PNode announces for a microbatch in a numeric class: that of one thread or, with an int8 base, of all. It is 1 if
     that cannot be true."""
-    gflops = offered_classes(offer_for(network, offered))[numeric_class]
-    lanes = 1 if network.int8_base else offered.threads
+    gflops = offered_classes(offer_for(model, offered))[numeric_class]
+    lanes = 1 if model.int8_base else offered.threads
     return gflops / lanes if _GFLOPS_LEAST < gflops < _GFLOPS_MOST and lanes > 0 else 1.0
 
 

@@ -40,7 +40,7 @@ class UpdaterRecruiting:
             return f"PNode {second[:8]} can become the second updater in a short stop, unless the session is too short for that"
         node = self._session.effects.nodes[host]
         needs = [
-            f"{mb(updating_bytes(problem, tuple(problem.network.vnodes)))} of free memory",
+            f"{mb(updating_bytes(problem, tuple(problem.model.vnodes)))} of free memory",
             "the same numeric class",
         ]
         if node.operator:
@@ -63,7 +63,7 @@ class UpdaterRecruiting:
             return
         long_ago = effects.now - limits.rebalance_every_s
         steady = {p for p, node in nodes.items() if node.linked_at <= long_ago and not nodes.on_probation(p)}
-        if session.network.frozen:  # The session would stand still while another PNode downloads the base model.
+        if session.model.frozen:  # The session would stand still while another PNode downloads the base model.
             steady = set(filter(self._computes, steady))
         if session.state.two_updaters:
             steady = {peer for peer in steady if nodes[peer].operator not in ("", nodes[host].operator)}

@@ -85,8 +85,8 @@ class DataParallelStep:
         self._wake: Callable[[_Wake], None] = lambda cause: None
         self._timer_set = self._ended = False
         self._published: m.Published | None = None
-        self._costs = [cost.node_id for cost in session.network.definition.costs]
-        self._measures = [x.name for x in session.network.definition.metrics if x.type == "activation_rms"]
+        self._costs = [cost.node_id for cost in session.model.definition.costs]
+        self._measures = [x.name for x in session.model.definition.metrics if x.type == "activation_rms"]
         session.effects.flows.start(self._run())
 
     # --- the step -------------------------------------------------------------------------------------------

@@ -253,7 +253,7 @@ class DataParallel(Strategy):
             new = Contributor(throughput=former.throughput, last_gpu=former.last_gpu)
             contributor = self._contributors.setdefault(peer, new)
             contributor.numeric_class = numeric_class = class_of(session, node, contributor.numeric_class)
-            contributor.throughput.gflops = microbatch_gflops(session.network, node.capabilities, numeric_class)
+            contributor.throughput.gflops = microbatch_gflops(session.model, node.capabilities, numeric_class)
             session.effects.send(peer, invitation(session, peer, numeric_class))
 
     def missing_bytes(self, peer: PeerId) -> int:
@@ -316,7 +316,7 @@ class DataParallel(Strategy):
             if any(serving.open and not serving.is_auditor for serving in node.servings):
                 text += "; it also answers inference requests, which come first"
         else:
-            invited = "it gets the base model" if session.network.frozen else "it has not answered yet"
+            invited = "it gets the base model" if session.model.frozen else "it has not answered yet"
             text = self.why_unused(peer, node) or (invited if self.uses(peer) else "it was not asked yet")
         if peer in updaters:
             other = self._failover.other(peer)

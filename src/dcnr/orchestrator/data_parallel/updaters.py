@@ -129,7 +129,7 @@ class UpdaterFailover:
         """Drop a lagging updater unless it catches up in twice the other one's time, plus the time to download its states or a sum."""
         session, effects, limits = self._session, self._session.effects, self._session.effects.limits
         peer, step = awaited
-        size_bytes = sum(session.network.vnodes[vnode].parameter_bytes for vnode in session.commits.owned)
+        size_bytes = sum(session.model.vnodes[vnode].parameter_bytes for vnode in session.commits.owned)
         # One that is slow to get a frozen base model goes on with that as a contributor.
         if step == session.state.base.step:
             size_bytes = session.peer_snapshots.size_bytes

@@ -65,7 +65,7 @@ class WeightUpdates:
         if self.versions.differ(updaters):
             session.effects.emit("updaters_disagree", session.id, {"peers": sorted(updaters), "step": message.step})
             reason = f"PNodes {' and '.join(peer[:8] for peer in updaters)} have updated the weights differently"
-            self._failures.task_failed(session.network.definition.costs[0].node_id, message.step, reason)
+            self._failures.task_failed(session.model.definition.costs[0].node_id, message.step, reason)
         else:
             self._agreed(agreed, message.step)
 

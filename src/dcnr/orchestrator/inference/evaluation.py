@@ -36,7 +36,7 @@ class Evaluation(ReadOnlyPlacement):
             self._open(rows=tuple(range(first, min(first + self.rows, self.examples))), targets=self.targets)
 
     def report(self, peer: PeerId, message: m.Message) -> None:
-        costs = [cost.node_id for cost in self.network.definition.costs]
+        costs = [cost.node_id for cost in self.model.definition.costs]
         if isinstance(message, m.Loss) and message.step in self.waiting and message.vnode in costs:
             self.losses[message.step, costs.index(message.vnode)] = message
         super().report(peer, message)
@@ -47,7 +47,7 @@ class Evaluation(ReadOnlyPlacement):
             return
         loss = sum(
             cost.weight * sum(report.loss for report in self._reports(index))
-            for index, cost in enumerate(self.network.definition.costs)
+            for index, cost in enumerate(self.model.definition.costs)
         )
         self.close()
         if math.isfinite(loss):
@@ -66,16 +66,16 @@ class Evaluation(ReadOnlyPlacement):
         return [self.losses[step, cost] for step in range(1, self.newest_step + 1) if (step, cost) in self.losses]
 
     def _result(self, loss: float) -> Evaluated:
-        network, cost = self.network, metrics.classifier(self.network)
+        model, cost = self.model, metrics.classifier(self.model)
         accuracies: list[float] = []
         if cost is not None and self.top_k:
-            index = network.definition.costs.index(cost)
+            index = model.definition.costs.index(cost)
             counts = [report.correct for report in self._reports(index)]
             # PNodes of older versions do not count correct predictions.
             if len(counts) == self.newest_step and all(len(correct) == len({1, self.top_k}) for correct in counts):
                 targets = max(self.targets[index].count, 1)
                 accuracies = [sum(column) / targets for column in zip(*counts, strict=True)]
-        perplexity = metrics.predicts_tokens(network) and metrics.is_entropy(network.definition)
+        perplexity = metrics.predicts_tokens(model) and metrics.is_entropy(model.definition)
         return Evaluated(
             step=self.base.step,
             loss=loss,

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from dcnr.base.limits import Limits
 from dcnr.ids import PeerId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.node_type import DTYPE_BYTES
 from dcnr.orchestrator.inference.read_only import RESULT
 from dcnr.orchestrator.inference.request_queue import QueuedRequest, RequestQueue, fits
@@ -68,7 +68,7 @@ class ForwardPasses(RequestQueue[ForwardRequest]):
 
     def _send_outputs(self, request: ForwardRequest) -> None:
         """Sends a batch's outputs chunk by chunk. Meanwhile the placement can run other requests."""
-        outputs, chunk_bytes = self.network.results, self.effects.limits.chunk_bytes
+        outputs, chunk_bytes = self.model.results, self.effects.limits.chunk_bytes
         chunks = [
             (output.name, Read(tensor=tensor, first=first, count=chunk_bytes))
             for output, tensor in ((output, request.outputs[index]) for index, output in enumerate(outputs))
@@ -104,10 +104,10 @@ class ForwardPasses(RequestQueue[ForwardRequest]):
         request.outputs = {}
 
 
-def batch_problem(network: Network, batch: m.Forward, limits: Limits) -> str:
+def batch_problem(model: Model, batch: m.Forward, limits: Limits) -> str:
     """Why a batch cannot be computed, or ''. Clients check this too, but the orchestrator does not rely on them."""
-    definition = network.definition
-    outputs = [network.vnodes[o.node_id].outputs[o.slot_id] for o in network.results]
+    definition = model.definition
+    outputs = [model.vnodes[o.node_id].outputs[o.slot_id] for o in model.results]
     if not outputs:
         return f"model {definition.name!r} has neither an output nor a cost"
     if sum(spec.bytes for spec in outputs) > limits.forward_row_bytes:
@@ -115,7 +115,7 @@ def batch_problem(network: Network, batch: m.Forward, limits: Limits) -> str:
     given = {tensor.column: tensor for tensor in batch.inputs}
     if len(given) < len(batch.inputs):
         return "an input was given twice"
-    needed = network.upstream(o.node_id for o in network.results)
+    needed = model.upstream(o.node_id for o in model.results)
     for entry in definition.inputs:
         if entry.node_id not in needed:
             continue

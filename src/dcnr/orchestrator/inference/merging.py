@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dcnr.community.membership.roster import Node
 from dcnr.model.inference_memory import memory
 from dcnr.model.lora import INT8
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import LORA, LORA_INT8, UNMERGED_ADAPTERS
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.community.rules import trusts
@@ -19,7 +19,7 @@ def serves_unmerged(node: Node) -> bool:
     return {UNMERGED_ADAPTERS, LORA_INT8}.issubset(node.capabilities.features)
 
 
-def must_merge(written: Network, effects: Effects) -> bool:
+def must_merge(written: Model, effects: Effects) -> bool:
     """Whether only PNodes that merge could serve or audit an adapter of this model; trusted PNodes count first. A release keeps the
     decision, so it goes by the memory that PNodes offer, and not by what is free at the moment."""
     known = [node for node in effects.nodes.values() if LORA in node.capabilities.features]

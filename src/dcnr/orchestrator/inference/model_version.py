@@ -13,7 +13,7 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.inference_memory import memory
 from dcnr.model.kv_cache_support import kernel_families
 from dcnr.model.lora import as_unmerged
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import TokenizerRef
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.shared_base import adapter_bytes, base_id, packed_digest
@@ -63,9 +63,9 @@ class ModelVersion:
         return as_unmerged(self.source.record.rewrites) if self.unmerged else self.source.record.rewrites
 
     @cached_property
-    def trained(self) -> Network:
+    def trained(self) -> Model:
         """The model after :attr:`rewrites`, to whose VNodes the states belong."""
-        return replace(self.source.network, unmerged=self.unmerged)
+        return replace(self.source.model, unmerged=self.unmerged)
 
     @property
     def origin(self) -> str:
@@ -86,27 +86,27 @@ class ModelVersion:
         return canonical_json(self.source.written.definition)
 
     @cached_property
-    def network(self) -> Network:
+    def model(self) -> Model:
         """The model as replicas compute it, whatever row length and adapters its session has."""
         return rewritten(self.source.written, SERVING)
 
     @cached_property
     def need(self) -> ReplicaNeeds:
-        network, limits = self.network, self.effects.limits
-        size = memory(network, self.precision, limits)
+        model, limits = self.model, self.effects.limits
+        size = memory(model, self.precision, limits)
         adapters = self.trained.adapter_vnodes
         return ReplicaNeeds(
             serving=self.id,
-            model=f"{network.id} {self.precision}",
+            model=f"{model.id} {self.precision}",
             size_bytes=size.fixed + size.least + adapter_bytes(self.trained),
             lora=bool(self.trained.adapters),
             unmerged=self.unmerged,
-            torch=not all(kernel_families(network.vnodes[v]) for v in network.upstream([network.results[0].node_id])),
+            torch=not all(kernel_families(model.vnodes[v]) for v in model.upstream([model.results[0].node_id])),
             format=WEIGHT_FORMATS[self.precision],
-            flops=2 * network.active_parameter_count,
-            node_types=required((network,), self.source.record.catalogue, self.source.record.node_types),
+            flops=2 * model.active_parameter_count,
+            node_types=required((model,), self.source.record.catalogue, self.source.record.node_types),
             memory=size,
-            network=network.id,
+            network=model.id,
             base=base_id(self.trained, self.states, self.precision),
             packed=packed_digest([sha256 for vnode, sha256 in self.states.items() if vnode not in adapters]),
             privacy=lambda: self.source.privacy,
@@ -116,12 +116,12 @@ class ModelVersion:
     def auditor_bytes(self) -> int:
         """The least memory of a streaming auditor."""
         largest = max((state.size_bytes for state in self.manifest.states.values()), default=0)
-        least = least_auditor_bytes(self.network, self.precision, self.effects.limits, object_bytes=largest)
+        least = least_auditor_bytes(self.model, self.precision, self.effects.limits, object_bytes=largest)
         return least + adapter_bytes(self.trained)
 
     @cached_property
     def layout(self) -> ModelLayout:
-        return layout_of(self.network, self.precision, self.trained)
+        return layout_of(self.model, self.precision, self.trained)
 
     @property
     def name(self) -> str:

@@ -141,7 +141,7 @@ class ServedModels:
         if self._distrust is not None:
             await self._distrust.wait_until_read()
         weights = await find(name, precision)
-        if weights.network.gguf:
+        if weights.model.gguf:
             return weights.in_precision(GGUF_FORMAT.name)
         return weights.in_precision(precision or DEFAULT_FORMAT.name)
 

@@ -15,7 +15,7 @@ from dcnr.ids import SERVING, Epoch, Incarnation, Instance, PeerId, SessionId, S
 from dcnr.model.compatibility import required
 from dcnr.model.graph import canonical_json
 from dcnr.model.memory import memory
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import PORTABLE
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
@@ -113,14 +113,14 @@ class ReadOnlyPlacement(ABC):
     # --- placing --------------------------------------------------------------------------------------------
 
     @property
-    def network(self) -> Network:
+    def model(self) -> Model:
         """The model that the hosts compute: rewritten for inference if outputs are needed, else as in training."""
-        return self.source.served if self.results else self.source.network
+        return self.source.served if self.results else self.source.model
 
     @property
     def _vnodes(self) -> frozenset[VNodeId]:
-        network = self.network
-        return network.upstream(result.vnode for result in self.results) if self.results else frozenset(network.vnodes)
+        model = self.model
+        return model.upstream(result.vnode for result in self.results) if self.results else frozenset(model.vnodes)
 
     def start(self, operator: str = "") -> None:
         """Places the VNodes where they train, or else by a search. ``operator``: use only PNodes that this operator certifies."""
@@ -133,15 +133,15 @@ class ReadOnlyPlacement(ABC):
         if (
             locations is not None
             and self._trusts(locations.values())
-            and (not (self.network.frozen or audited) or self._fits(locations))
+            and (not (self.model.frozen or audited) or self._fits(locations))
         ):
             self._load_manifest(locations)
             return
-        problem = replace(self._problem(), network=self.network, training=False, only=self._vnodes, rows=self.rows)
+        problem = replace(self._problem(), model=self.model, training=False, only=self._vnodes, rows=self.rows)
         if session is not None and locations is not None:
             session.yielding[self.id] = self.lose
             free = (
-                replace(c, memory_bytes=nodes.free_bytes(nodes[c.peer], None, self.network)) for c in problem.candidates
+                replace(c, memory_bytes=nodes.free_bytes(nodes[c.peer], None, self.model)) for c in problem.candidates
             )
             problem = replace(problem, candidates=tuple(free))
         trusted = (c for c in problem.candidates if self._trusts([c.peer]) and operator in ("", nodes[c.peer].operator))
@@ -172,22 +172,22 @@ class ReadOnlyPlacement(ABC):
 
         def still_hosted(vnode: VNodeId) -> bool:
             node = self.effects.nodes.usable(spots[vnode].peer) if vnode in spots else None
-            if node is None or lacks_torch(self.network, node.capabilities):
+            if node is None or lacks_torch(self.model, node.capabilities):
                 return False
             return node.descriptor.incarnation == spots[vnode].incarnation
 
-        return {v: spots[v].peer for v in self.network.vnodes if v in only} if all(map(still_hosted, only)) else None
+        return {v: spots[v].peer for v in self.model.vnodes if v in only} if all(map(still_hosted, only)) else None
 
     def _problem(self) -> Problem:
         """The problem of placing the source's model for training, from which that of a read-only placement is derived."""
         source, record, nodes = self.source, self.source.record, self.effects.nodes
         if source.session is None:
-            node_types = required((source.written, source.network), record.catalogue, record.node_types)
+            node_types = required((source.written, source.model), record.catalogue, record.node_types)
             return self.registry.planner.problem(
-                source.network,
+                source.model,
                 record,
                 node_types,
-                lambda _, node: nodes.free_bytes(node, None, self.network),
+                lambda _, node: nodes.free_bytes(node, None, self.model),
                 last_resort=False,
             )
         problem = source.session.placing.problem()
@@ -201,8 +201,8 @@ class ReadOnlyPlacement(ABC):
         nodes, window = self.effects.nodes, len(set(locations.values())) + 1
         for peer in set(locations.values()):
             vnodes = [vnode for vnode, host in locations.items() if host == peer]
-            needed = memory(self.network, vnodes, rows=self.rows, window=window, training=False)
-            if needed.total > nodes.free_bytes(nodes[peer], None, self.network):
+            needed = memory(self.model, vnodes, rows=self.rows, window=window, training=False)
+            if needed.total > nodes.free_bytes(nodes[peer], None, self.model):
                 return False
         return True
 
@@ -239,7 +239,7 @@ class ReadOnlyPlacement(ABC):
             return
         self.locations = locations
         self.hosts = {peer: self.effects.nodes[peer].descriptor.incarnation for peer in peers}
-        self.segments = len(self.network.segments({v: str(p) for v, p in locations.items()}, self._vnodes))
+        self.segments = len(self.model.segments({v: str(p) for v, p in locations.items()}, self._vnodes))
         self.unticketed = set(peers)
         for peer in peers:
             self.effects.send(peer, self._tickets(peer))
@@ -256,7 +256,7 @@ class ReadOnlyPlacement(ABC):
         # The others follow from the seed, such as the adapters of a LoRA session before its first step.
         states += tuple(
             m.StateRef(vnode=v, sha256=Sha256(""), size_bytes=0, token="")
-            for v, info in self.network.vnodes.items()
+            for v, info in self.model.vnodes.items()
             if info.parameters and v not in stored and self.locations.get(v) == peer
         )
         return m.Tickets(
@@ -264,7 +264,7 @@ class ReadOnlyPlacement(ABC):
             epoch=Epoch(0),
             owner=self.effects.author.peer,
             instance=Instance(0),
-            network=source.network.id,
+            network=source.model.id,
             definition=canonical_json(source.written.definition),
             record=source.record.to_bytes(),
             placement=tuple(m.Location(vnode=v, peer=p) for v, p in self.locations.items()),
@@ -354,7 +354,7 @@ class ReadOnlyPlacement(ABC):
         tensors: tuple[m.InlineTensor, ...] = (),
     ) -> None:
         """Opens a microbatch of the given ``tensors``, or else of the validation examples with the indexes ``rows``."""
-        record, definition = self.source.record, self.network.definition
+        record, definition = self.source.record, self.model.definition
         self.newest_step += 1
         if not self.waiting:
             self._renewed_at = self.effects.now

@@ -131,7 +131,7 @@ class Replica:
         token = effects.token(f"objects/{weights.source.id}/read")
         for number, host in enumerate(self.hosts):
             stored = weights.manifest.states
-            read = states_of(weights.network, self.parts[number], stored) if self.parts else stored
+            read = states_of(weights.model, self.parts[number], stored) if self.parts else stored
             message = m.ServeModel(
                 serving=self.serving,
                 token=self.token,

@@ -90,7 +90,7 @@ class RequestQueue[R: QueuedRequest](ReadOnlyPlacement):
         if not 0 <= RESULT - frame.edge < len(self.results):
             return NOT_EXPECTED
         output = self.results[RESULT - frame.edge]
-        spec = self.network.vnodes[output.vnode].outputs[output.slot]
+        spec = self.model.vnodes[output.vnode].outputs[output.slot]
         largest = (1, 1, *spec.shape[1:]) if output.last_position else (self.rows, *spec.shape)
         if not fits(frame.tensor.shape, largest) or frame.tensor.dtype != spec.dtype:
             return f"found {frame.tensor.dtype} {list(frame.tensor.shape)}, expected {spec.dtype} {list(largest)}"

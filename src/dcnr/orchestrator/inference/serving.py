@@ -38,13 +38,13 @@ class Serving:
     def generate(self, request: int, message: m.Generate, source: ModelSource) -> None:
         """Streams tokens from the source's newest checkpoint."""
         check_asker(message.reader, source)
-        base, network = self._registry.newest(source), source.served
-        if problem := generation_problem(network):
+        base, model = self._registry.newest(source), source.served
+        if problem := generation_problem(model):
             raise UsageError(problem)
         if base.manifest is None:
             raise Unavailable(f"session {source.id} has no readable checkpoint")
-        output = network.results[0]
-        vocabulary = network.vnodes[output.node_id].outputs[output.slot_id].shape[-1]
+        output = model.results[0]
+        vocabulary = model.vnodes[output.node_id].outputs[output.slot_id].shape[-1]
         if not message.prompt or any(not 0 <= token < vocabulary for token in message.prompt):
             raise UsageError(f"the prompt needs at least one token, each below {vocabulary}")
         first = m.Generated(token=-1, session=source.id, step=base.step, dataset=source.record.dataset)
@@ -117,14 +117,14 @@ class Serving:
             base=base,
             rows=owner.recipe.rows,
             examples=examples,
-            targets=owner.batches.targets.of(owner.network, "validation", range(examples)),
-            top_k=metrics.top_k(owner.network, top_k or owner.recipe.eval_top_k),
+            targets=owner.batches.targets.of(owner.model, "validation", range(examples)),
+            top_k=metrics.top_k(owner.model, top_k or owner.recipe.eval_top_k),
             then=then,
         ).start(operator)
 
     def validate(self, request: int, owner: Owner, top_k: int = 0) -> None:
         """Evaluates the newest readable checkpoint on all held-out examples, for a client."""
-        if problem := metrics.top_k_problem(owner.network, top_k):
+        if problem := metrics.top_k_problem(owner.model, top_k):
             raise UsageError(f"top_k: {problem}")
         base = self._registry.newest(ModelSource.of_session(owner))
         if base.manifest is None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from dcnr.community.trust.readers import PUBLIC_DATA, TRUSTED_DATA, Privacy
 from dcnr.ids import DatasetId, SessionId
 from dcnr.model.compatibility import recorded
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.rewrite import for_serving, rewritten
 from dcnr.orchestrator.owner import Owner
@@ -31,10 +31,10 @@ class ModelSource:
     session: Owner | None = None
     """The session that trains the weights; ``None`` = they never change."""
     record: Record = field(compare=False)
-    written: Network = field(compare=False)
+    written: Model = field(compare=False)
     """The model as in its file. ``network`` is rewritten for training, and ``served`` for inference."""
-    network: Network = field(compare=False)
-    served: Network = field(compare=False)
+    model: Model = field(compare=False)
+    served: Model = field(compare=False)
     released: CheckpointManifest | None = field(default=None, compare=False)
     """The weights of a release, as a checkpoint of step 0."""
     fixed_privacy: Callable[[], Privacy] = field(default=_private, compare=False)
@@ -47,14 +47,12 @@ class ModelSource:
             session=owner,
             record=owner.record,
             written=owner.written,
-            network=owner.network,
+            model=owner.model,
             served=owner.served,
         )
 
     @staticmethod
-    def fixed(
-        written: Network, release: Release | None = None, privacy: Callable[[], Privacy] = _private
-    ) -> ModelSource:
+    def fixed(written: Model, release: Release | None = None, privacy: Callable[[], Privacy] = _private) -> ModelSource:
         """The weights of a release with this ``privacy``, or else the model's initial ones. The protocol describes every model by a
         record, so they get one."""
         run = written if release is None else rewritten(written, release.rewrites)

@@ -15,7 +15,7 @@ from dcnr.ids import PeerId, VNodeId
 from dcnr.model.inference_memory import ALL_SLOTS_TOKENS, KV_PAGE, TOKENS_PER_SLOT, CacheCost, kv_capacity
 from dcnr.model.kv_cache_support import serving_bytes, state_bytes, state_key
 from dcnr.model.lora import SUFFIX
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.positions import declared_length
 from dcnr.model.shared_base import adapter_sizes
 from dcnr.orchestrator.effects import Effects
@@ -97,23 +97,23 @@ class Split:
     """The KV cache of each stage, in tokens."""
 
 
-def layout_of(network: Network, precision: str, trained: Network | None = None) -> ModelLayout:
+def layout_of(model: Model, precision: str, trained: Model | None = None) -> ModelLayout:
     """Computes the layout of a model in its serving form. ``trained``: the model with its adapters."""
-    needed = network.upstream([network.results[0].node_id])
-    vnodes = tuple(vnode for vnode in network.order if vnode in needed)
-    sizes = [serving_bytes(network, precision, (vnode,)) for vnode in vnodes]
-    adapted = adapter_sizes(trained or network)
+    needed = model.upstream([model.results[0].node_id])
+    vnodes = tuple(vnode for vnode in model.order if vnode in needed)
+    sizes = [serving_bytes(model, precision, (vnode,)) for vnode in vnodes]
+    adapted = adapter_sizes(trained or model)
     adapters = [adapted.get(vnode, 0) for vnode in vnodes]
     weights = [size[0] + more for size, more in zip(sizes, adapters, strict=True)]
-    shares = network.active_shares
+    shares = model.active_shares
     users: dict[tuple[VNodeId, int], list[int]] = {}
     for index, (vnode, (_, position)) in enumerate(zip(vnodes, sizes, strict=True)):
         if position:
-            users.setdefault(state_key(network, network.vnodes[vnode]), []).append(index)
+            users.setdefault(state_key(model, model.vnodes[vnode]), []).append(index)
     owners = {first for first, *_ in users.values()}
-    cuts, row_bytes = _narrowest_cuts(network, vnodes, sorted(chain(*users.values())))
+    cuts, row_bytes = _narrowest_cuts(model, vnodes, sorted(chain(*users.values())))
     active = [shares[vnode] * size for vnode, size in zip(vnodes, weights, strict=True)]
-    work = [0.0 if network.vnodes[v].node.type == "embedder" else size for v, size in zip(vnodes, active, strict=True)]
+    work = [0.0 if model.vnodes[v].node.type == "embedder" else size for v, size in zip(vnodes, active, strict=True)]
     head = max((at for at, size in enumerate(work) if size), default=0)
     head_share, work[head] = work[head] / max(sum(work), 1), 0.0
     total = max(sum(work), 1)
@@ -128,14 +128,12 @@ def layout_of(network: Network, precision: str, trained: Network | None = None) 
         adapters=tuple(accumulate(adapters, initial=0)),
         position=tuple(accumulate((size[1] if at in owners else 0 for at, size in enumerate(sizes)), initial=0)),
         shared=tuple(tuple(indexes) for indexes in users.values() if len(indexes) > 1),
-        sequence=tuple(accumulate((state_bytes(network, precision, "sequence", (v,)) for v in vnodes), initial=0)),
-        declared=declared_length(network.definition),
+        sequence=tuple(accumulate((state_bytes(model, precision, "sequence", (v,)) for v in vnodes), initial=0)),
+        declared=declared_length(model.definition),
     )
 
 
-def _narrowest_cuts(
-    network: Network, vnodes: Sequence[VNodeId], attentions: Sequence[int]
-) -> tuple[tuple[int, ...], int]:
+def _narrowest_cuts(model: Model, vnodes: Sequence[VNodeId], attentions: Sequence[int]) -> tuple[tuple[int, ...], int]:
     """Returns the indexes at which the fewest tensors cross, and the bytes per token that cross at the middle one.
 
     Tensors may pass many blocks, as Gemma 4's shared keys and values and per-layer inputs do. So between each two successive
@@ -144,7 +142,7 @@ def _narrowest_cuts(
     index = {vnode: number for number, vnode in enumerate(vnodes)}
     last: dict[tuple[VNodeId, int], int] = {}
     """Index of the last VNode that reads each tensor."""
-    for edge in network.definition.edges:
+    for edge in model.definition.edges:
         if edge.source in index and edge.target in index:
             value = edge.source, edge.source_slot
             last[value] = max(last.get(value, 0), index[edge.target])
@@ -154,11 +152,11 @@ def _narrowest_cuts(
         changes[reader + 1] -= 1
     crossing = list(accumulate(changes))
     spans = [range(1, len(vnodes))]
-    spans += (range(a + 1, b + 1) for a, b in pairwise(attentions) if vnodes[a] in network.upstream([vnodes[b]]))
+    spans += (range(a + 1, b + 1) for a, b in pairwise(attentions) if vnodes[a] in model.upstream([vnodes[b]]))
     fewest = {span: min((crossing[cut] for cut in span), default=0) for span in spans}
     cuts = sorted({cut for span in spans for cut in span if crossing[cut] == fewest[span]})
     shapes = (
-        network.vnodes[vnode].outputs[slot].shape
+        model.vnodes[vnode].outputs[slot].shape
         for (vnode, slot), reader in last.items()
         if cuts and index[vnode] < cuts[len(cuts) // 2] <= reader
     )
@@ -348,11 +346,11 @@ def _nearest(cuts: Sequence[int], size: Callable[[int], int], target: float) -> 
     return min(cuts, key=lambda cut: abs(size(cut) - target))
 
 
-def states_of(network: Network, part: m.ModelPart, stored: Collection[VNodeId]) -> set[VNodeId]:
+def states_of(model: Model, part: m.ModelPart, stored: Collection[VNodeId]) -> set[VNodeId]:
     """The VNodes of ``stored`` whose weights a stage reads: its own, their fused heads and LoRA adapters, and the holders of tied weights."""
     read = set(part.vnodes)
     for vnode in part.vnodes:
-        read.update((*network.heads.get(vnode, ()), VNodeId(f"{vnode}{SUFFIX}")))
-        if (holder := network.vnodes[vnode].tied_to) is not None:
+        read.update((*model.heads.get(vnode, ()), VNodeId(f"{vnode}{SUFFIX}")))
+        if (holder := model.vnodes[vnode].tied_to) is not None:
             read.add(holder)
     return read.intersection(stored)

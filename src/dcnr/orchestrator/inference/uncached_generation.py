@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.orchestrator.inference.request_queue import QueuedRequest, RequestQueue
 from dcnr.protocol import messages as m
 from dcnr.protocol.machine import Compute, Computed, ComputeFailed, Release, TensorRef
@@ -45,7 +45,7 @@ class UncachedGeneration(RequestQueue[GenerateRequest]):
     may_change_checkpoint = True
 
     def _inputs(self, request: GenerateRequest) -> tuple[m.InlineTensor, ...]:
-        (entry,) = self.network.definition.inputs
+        (entry,) = self.model.definition.inputs
         tail = request.tokens[-entry.shape[0] :]
         data = b"".join(token.to_bytes(8, "little") for token in tail)
         return (m.InlineTensor(column=entry.name, shape=(1, len(tail)), dtype="int64", data=data),)
@@ -90,14 +90,14 @@ class UncachedGeneration(RequestQueue[GenerateRequest]):
             self.queue.append(request)
 
 
-def generation_problem(network: Network) -> str:
+def generation_problem(model: Model) -> str:
     """Why a model cannot generate text, or ''."""
-    definition = network.definition
-    if not network.results:
+    definition = model.definition
+    if not model.results:
         return f"model {definition.name!r} has neither an output nor a cost: generation needs logits"
     if len(definition.inputs) != 1 or definition.inputs[0].dtype != "int64" or len(definition.inputs[0].shape) != 1:
         return f"model {definition.name!r} does not have exactly one input, a sequence of tokens"
-    output = network.results[0]
-    if len(network.vnodes[output.node_id].outputs[output.slot_id].shape) != 2:
+    output = model.results[0]
+    if len(model.vnodes[output.node_id].outputs[output.slot_id].shape) != 2:
         return f"output {output.name!r} of model {definition.name!r} is not [tokens, vocabulary]"
     return ""

@@ -12,7 +12,7 @@ from dcnr.errors import DCNRError, InvalidData, ProtocolError, UnknownName, Usag
 from dcnr.ids import AUDIT, SHARED, Instance, NetworkId, PeerId, SessionId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.deletion import continue_removal, remove
 from dcnr.orchestrator.effects import Effects
@@ -54,7 +54,7 @@ class Sessions:
         auditors: Auditors,
         succession: Succession,
     ) -> None:
-        self.networks: dict[NetworkId, Network] = {}
+        self.networks: dict[NetworkId, Model] = {}
         self.owners: dict[SessionId, Owner] = {}
         self.deleted: dict[SessionId, m.Withdraw] = {}
         """Recently deleted sessions, and those of lost stores, with the message for a PNode that still hosts one or has states of it."""
@@ -108,7 +108,7 @@ class Sessions:
 
     # --- models ---------------------------------------------------------------------------------------------
 
-    async def load_network(self, network: NetworkId) -> Network | None:
+    async def load_network(self, network: NetworkId) -> Model | None:
         if network in self.networks:
             return self.networks[network]
         data = await self._effects.read(definition_key(network))
@@ -124,7 +124,7 @@ class Sessions:
         self.networks[network] = loaded
         return loaded
 
-    def find_network(self, name: str) -> Network:
+    def find_network(self, name: str) -> Model:
         """Finds a model by id, unique prefix of an id, or name (then the newest). Raises :class:`UnknownName`."""
         exact = self.networks.get(NetworkId(name))
         if exact is not None:
@@ -154,18 +154,18 @@ class Sessions:
     async def _read_all(self, session: SessionId) -> None:
         """Reads a session from the store and registers it, or forgets it if it is deleted. Raises :class:`ProtocolError`."""
         record = await self._record(session)
-        network = None if record is None else await self.load_network(record.network)
-        if record is not None and network is None:
+        model = None if record is None else await self.load_network(record.network)
+        if record is not None and model is None:
             raise ProtocolError(f"model {record.network} is missing")
         state = await read_state(self._effects, session)
         if state.status == "deleted":
             self._forget(session, state)
             if record is not None:  # The orchestrator that deleted it has not removed it completely.
                 self._effects.flows.start(remove(self._effects, session))
-        elif record is None or network is None:
+        elif record is None or model is None:
             raise ProtocolError("its record is missing")
         elif session not in self.owners or not self.owners[session].active:  # Else it was created here meanwhile.
-            await self._own_or_follow(self.add(session, record, network, state, UNCOUNTED))
+            await self._own_or_follow(self.add(session, record, model, state, UNCOUNTED))
 
     async def _record(self, session: SessionId) -> Record | None:
         """Reads a session's record; ``None`` if it is missing or belongs to another store. Raises :class:`ProtocolError`."""
@@ -181,7 +181,7 @@ class Sessions:
         if reported != reason:
             self._effects.emit("session_unreadable", session, {"reason": reason})
 
-    def add(self, session: SessionId, record: Record, network: Network, state: SessionState, targets: Targets) -> Owner:
+    def add(self, session: SessionId, record: Record, model: Model, state: SessionState, targets: Targets) -> Owner:
         """Creates and registers the :class:`Owner` object of a session."""
         self._unreadable.pop(session, None)
         owner = Owner(
@@ -189,7 +189,7 @@ class Sessions:
             planner=self.planner,
             id=session,
             record=record,
-            network=network,
+            model=model,
             state=state,
             targets=targets,
             evaluate=self._evaluate,
@@ -308,7 +308,7 @@ class Sessions:
         before = _owner_of(owner)
         owner.become(Phase.ACQUIRING)
         try:
-            owner.batches.targets = await load_targets(self._effects, owner.network, owner.record)
+            owner.batches.targets = await load_targets(self._effects, owner.model, owner.record)
         except InvalidData as error:
             self._effects.emit("session_unreadable", owner.id, {"reason": str(error)})
             owner.follow(owner.state)

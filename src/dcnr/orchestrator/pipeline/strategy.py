@@ -133,7 +133,7 @@ class PipelineParallel(Strategy):
         if self._flops[0] != state.last:
             self._flops = state.last, Counter()
             for vnode, spot in state.placement.items():
-                flops = TRAINING_FLOPS * session.recipe.batch_size * session.network.vnodes[vnode].flops_per_row
+                flops = TRAINING_FLOPS * session.recipe.batch_size * session.model.vnodes[vnode].flops_per_row
                 self._flops[1].update({each.peer: flops for each in (spot, state.twins.get(spot.peer, spot))})
         for peer, flops in self._flops[1].items():
             session.effects.nodes.count(peer, session.id, flops)
@@ -168,7 +168,7 @@ class PipelineParallel(Strategy):
         if peer in self._session.avoided:
             return EXCLUDED
         classes = {spot.numeric_class for spot in self._session.state.placement.values()}
-        if offer_for(self._session.network, node.capabilities).numeric_class not in classes:
+        if offer_for(self._session.model, node.capabilities).numeric_class not in classes:
             other_class = "its bits would differ, because it has another numeric class than the session"
             return other_system(self._session, node.capabilities) or other_class
         typical_bytes = self._placing.typical_unit_bytes

@@ -29,7 +29,7 @@ CUTS_MOST = 4
 
 def memory_of(problem: Problem, vnodes: Sequence[VNodeId], window: int, *, data_parallel: bool = False) -> Memory:
     return memory(
-        problem.network,
+        problem.model,
         vnodes,
         rows=problem.rows,
         window=window,
@@ -50,14 +50,14 @@ def need_of(problem: Problem, vnodes: Sequence[VNodeId], window: int) -> int:
 
 def units_of(problem: Problem, windows: Sequence[int]) -> dict[int, list[Unit]]:
     """The model's groups of VNodes that must share a PNode, sized for each of ``windows`` (numbers of microbatches in flight)."""
-    network = problem.network
-    share = INT8_KERNEL_SHARE if network.int8_base else KERNEL_SHARE
+    model = problem.model
+    share = INT8_KERNEL_SHARE if model.int8_base else KERNEL_SHARE
     by_window: dict[int, list[Unit]] = {window: [] for window in windows}
-    for groups in network.placement_units():
-        vnodes = tuple(v for g in groups for v in network.groups[g].vnodes if problem.only is None or v in problem.only)
+    for groups in model.placement_units():
+        vnodes = tuple(v for g in groups for v in model.groups[g].vnodes if problem.only is None or v in problem.only)
         if vnodes:
             need = memory_of(problem, vnodes, 1)
-            work = problem.rows * sum(_flops(problem, v) for g in groups for v in network.groups[g].vnodes)
+            work = problem.rows * sum(_flops(problem, v) for g in groups for v in model.groups[g].vnodes)
             for window, units in by_window.items():
                 size = need.total + (window - 1) * need.activations
                 units.append(
@@ -76,24 +76,24 @@ def units_of(problem: Problem, windows: Sequence[int]) -> dict[int, list[Unit]]:
 
 def _flops(problem: Problem, vnode: VNodeId) -> float:
     """The work of a VNode per example, without the padding that is trimmed."""
-    info, fill = problem.network.vnodes[vnode], problem.fill
-    passes = training_passes(problem.network, vnode) if problem.training else 1.0
+    info, fill = problem.model.vnodes[vnode], problem.fill
+    passes = training_passes(problem.model, vnode) if problem.training else 1.0
     return forward_cost(info) * passes * (fill.targets if CATALOGUE[info.node.type].is_cost else fill.tokens)
 
 
 def _link_units(problem: Problem, units: list[Unit], window: int) -> None:
-    network = problem.network
+    model = problem.model
     where = {v: u for u, unit in enumerate(units) for v in unit.vnodes}
-    for index, edge in enumerate(network.definition.edges):
+    for index, edge in enumerate(model.definition.edges):
         source, target = where.get(edge.source), where.get(edge.target)
         if source is None or target is None or source == target:
             continue
-        size = problem.rows * edge_bytes(network, index)
-        gradient = index in network.gradient_edges
+        size = problem.rows * edge_bytes(model, index)
+        gradient = index in model.gradient_edges
         frames = 2 if problem.training and gradient else 1
         arriving = window * size * (2 if gradient else 1)
         # Without backward the sender keeps its outputs. An output with several readers counts as if one were on another PNode.
-        alone = network.vnodes[edge.source].out_edges[edge.source_slot] == (index,)
+        alone = model.vnodes[edge.source].out_edges[edge.source_slot] == (index,)
         leaving = window * size if alone and not problem.training else 0
         for one, other, here, there in ((source, target, leaving, arriving), (target, source, arriving, leaving)):
             link = units[one].links.setdefault(other, UnitLink(unit=other))

@@ -99,22 +99,22 @@ class ModelCosts:
 
 
 def costs_of(problem: Problem) -> ModelCosts:
-    values = shards.trained_values(problem.network)
+    values = shards.trained_values(problem.model)
     gflop = sum(unit.gflop for unit in units_of(problem, [1])[1]) + values * ROUNDING_FLOPS / 1e9
     costs = ModelCosts(
         values=values,
         bits=problem.gradient_bits,
         delta_bits=problem.delta_bits,
         microbatch_gflop=gflop,
-        batched=bool(problem.network.frozen),
+        batched=bool(problem.model.frozen),
     )
-    if not problem.network.int8_base:
+    if not problem.model.int8_base:
         return costs
     return replace(
         costs,
         all_threads=True,
         recomputed_gflop=RECOMPUTED_WORK * forward_gflop(problem),
-        recomputed_bytes=max(problem.fill.tokens * recomputed_bytes(problem.network, rows=problem.rows), 1.0),
+        recomputed_bytes=max(problem.fill.tokens * recomputed_bytes(problem.model, rows=problem.rows), 1.0),
     )
 
 
@@ -156,14 +156,14 @@ class StepEstimator:
         self._costs, self._longest = costs_of(problem), problem.fill.longest
         self._shards = shards.shard_count(self._costs.values, LIMITS.shard_values)
         updaters = (*dict.fromkeys(placement.spots.values()), *placement.standbys.values())
-        everything = tuple(problem.network.vnodes)
+        everything = tuple(problem.model.vnodes)
         need = problem.contributing_bytes(everything)
         here = {}
         self.unused: dict[PeerId, str] = {}
         """Why PNodes, or their GPUs in a mixed session, do not compute."""
         for one in possible_contributors(problem):
             name = contributor_class(one, placement.numeric_class, mixed=problem.mixed and one.peer not in updaters)
-            fits = one.peer in updaters or one.holds(problem.network, problem.contributing_bytes, need)
+            fits = one.peer in updaters or one.holds(problem.model, problem.contributing_bytes, need)
             if name and fits and (one.trusted or untrusted):
                 here[one.peer] = replace(one, gflops=max(offered_classes(one)[name], SLOWEST_GFLOPS))
             elif not name or not fits:
@@ -324,7 +324,7 @@ def step_estimator(problem: Problem, gradient_bits: int, *, untrusted: bool = Fa
 def mixed_speedup(problem: Problem, microbatches: int, pipeline_s: float) -> float:
     """Predicts how many times as fast a session would be with ``--exact mixed``; 0 = not clearly faster, or
     the session cannot be mixed. ``pipeline_s`` is its step time if it is a pipeline, else 0."""
-    if problem.mixed or problem.twins or problem.network.int8_base or why_not_mixed(problem.network):
+    if problem.mixed or problem.twins or problem.model.int8_base or why_not_mixed(problem.model):
         return 0.0
     features = (*(name for name in problem.features if name != PORTABLE), MIXED)
     bits = problem.gradient_bits or MIXED_GRADIENT_BITS

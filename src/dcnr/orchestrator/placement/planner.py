@@ -9,7 +9,7 @@ from dcnr.community.membership.roster import Node
 from dcnr.community.trust.ledger import Ledger
 from dcnr.errors import InvalidData
 from dcnr.ids import DatasetId, PeerId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.origin import can_read
 from dcnr.model.recipe.recipe import RELEASES, Recipe
 from dcnr.orchestrator.community.rules import trusts
@@ -102,7 +102,7 @@ class Planner:
 
     def problem(
         self,
-        network: Network,
+        model: Model,
         record: Record,
         node_types: frozenset[str],
         room: Callable[[PeerId, Node], int],
@@ -111,7 +111,7 @@ class Planner:
         together: bool = False,
         without: Collection[PeerId] = (),
     ) -> Problem:
-        """The problem of placing ``network`` for training on the connected PNodes, except ``without``. ``node_types``: tags that they must
+        """The problem of placing ``model`` for training on the connected PNodes, except ``without``. ``node_types``: tags that they must
         have. ``room``: bytes that each offers. ``last_resort``: also use PNodes on probation. ``together``: also use both of a pair that
         could not reach each other."""
         effects, nodes = self._effects, self._effects.nodes
@@ -119,7 +119,7 @@ class Planner:
         left_out |= {*without} | nodes.weaker_of_parted(without, cut_off=not together)
         here = [(peer, node) for peer, node in sorted(nodes.items()) if node.available and peer not in left_out]
         problem = training_problem(
-            network,
+            model,
             record.recipe,
             [
                 candidate(
@@ -145,7 +145,7 @@ class Planner:
     def _without_newcomers(self, problem: Problem, recipe: Recipe, percent: int) -> Problem:
         """Sybil defense: caps the memory of PNodes that are neither trusted nor proven, so that together they hold at most ``percent`` of a
         session, however many there are."""
-        ledger, network = self.ledger, problem.network
+        ledger, model = self.ledger, problem.model
         new = {
             c.peer
             for c in problem.candidates
@@ -153,7 +153,7 @@ class Planner:
         }
         if not new:
             return problem
-        whole = bytes_needed(network, recipe, 1, dict.fromkeys(network.vnodes, PeerId("all")), {})[PeerId("all")]
+        whole = bytes_needed(model, recipe, 1, dict.fromkeys(model.vnodes, PeerId("all")), {})[PeerId("all")]
         room = whole * percent // 100 // len(new)
         return replace(
             problem,

@@ -12,7 +12,7 @@ from dcnr.model.compatibility import announced
 from dcnr.model.group_partition import Capacity, VNodes, cut
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.memory import contributor_bytes
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import Manifest
 from dcnr.model.recipe.recipe import LORA_INT8, MIXED, Recipe
 from dcnr.protocol.messages import Capabilities, ServingGpu
@@ -69,12 +69,12 @@ class Candidate:
     def group_bytes(self) -> int:
         return self.memory_bytes + sum(self.member_bytes)
 
-    def holds(self, network: Network, need: Callable[[VNodes], int], whole_bytes: int) -> bool:
+    def holds(self, model: Model, need: Callable[[VNodes], int], whole_bytes: int) -> bool:
         """Whether the whole model (``whole_bytes``) fits on the PNode, alone or with its group. ``need`` gives the bytes of some VNodes."""
         if not self.memory_bytes < whole_bytes <= self.group_bytes:
             return whole_bytes <= self.memory_bytes
         rooms = [Capacity(memory_bytes=each) for each in (self.memory_bytes, *self.member_bytes)]
-        return cut(network, rooms, lambda vnodes, threads: need(vnodes)) is not None
+        return cut(model, rooms, lambda vnodes, threads: need(vnodes)) is not None
 
 
 def candidate(
@@ -104,10 +104,10 @@ def candidate(
     )
 
 
-def offer_for[Offer: (Candidate, Capabilities)](network: Network, pnode: Offer) -> Offer:
-    """Returns what a PNode offers to a session that computes ``network``. With an int8 base, every PNode that has the feature computes in
+def offer_for[Offer: (Candidate, Capabilities)](model: Model, pnode: Offer) -> Offer:
+    """Returns what a PNode offers to a session that computes ``model``. With an int8 base, every PNode that has the feature computes in
     one numeric class, in every role and at the speed of its native kernels."""
-    if not network.int8_base or (pnode.features is not None and LORA_INT8 not in pnode.features):
+    if not model.int8_base or (pnode.features is not None and LORA_INT8 not in pnode.features):
         return pnode
     return replace(
         pnode, numeric_class=INT8_CLASS, contributing_class=INT8_CLASS, portable_class="", gflops=pnode.int8_gflops
@@ -146,7 +146,7 @@ def fill_of(manifest: Manifest | None, recipe: Recipe) -> Fill:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
-    network: Network
+    model: Model
     candidates: tuple[Candidate, ...]
     rows: int
     training: bool
@@ -182,9 +182,7 @@ class Problem:
 
     def contributing_bytes(self, vnodes: VNodes, threads: int = 1, *, updates: bool = False) -> int:
         """Memory that a contributor needs for these VNodes; with ``updates``, in addition to what it needs as their host."""
-        return contributor_bytes(
-            self.network, vnodes, rows=self.rows, threads=threads, delay=self.delay, updates=updates
-        )
+        return contributor_bytes(self.model, vnodes, rows=self.rows, threads=threads, delay=self.delay, updates=updates)
 
     def has_room(self, placement: Placement, needs: Mapping[PeerId, int]) -> bool:
         """Whether the candidates have the memory that a placement ``needs``. An updater can use that of its whole group."""
@@ -195,23 +193,23 @@ class Problem:
         return all(needs[peer] <= room.get(peer, 0) for peer in placement.spots.values())
 
 
-def own_optimizers(network: Network) -> frozenset[str]:
+def own_optimizers(model: Model) -> frozenset[str]:
     """Names of the optimizers that single nodes of the model choose in place of the recipe's."""
-    return frozenset(own for info in network.vnodes.values() if isinstance(own := info.settings["optimizer"], str))
+    return frozenset(own for info in model.vnodes.values() if isinstance(own := info.settings["optimizer"], str))
 
 
 def training_problem(
-    network: Network,
+    model: Model,
     recipe: Recipe,
     candidates: Iterable[Candidate],
     *,
     window_extra: int,
     node_types: frozenset[str] = frozenset(),
 ) -> Problem:
-    """The problem of training ``network`` with ``recipe``, without a current placement."""
+    """The problem of training ``model`` with ``recipe``, without a current placement."""
     return Problem(
-        network=network,
-        candidates=tuple(offer_for(network, one) for one in candidates),
+        model=model,
+        candidates=tuple(offer_for(model, one) for one in candidates),
         rows=recipe.rows,
         training=True,
         optimizer=recipe.optimizer.kind,
@@ -224,7 +222,7 @@ def training_problem(
         prefer_class="",
         window_extra=window_extra,
         node_types=node_types,
-        features=recipe.needs(own_optimizers(network)),
+        features=recipe.needs(own_optimizers(model)),
     )
 
 
@@ -267,7 +265,7 @@ class Placement:
 
 
 def bytes_needed(
-    network: Network,
+    model: Model,
     recipe: Recipe,
     window: int,
     spots: Mapping[VNodeId, PeerId],
@@ -278,7 +276,7 @@ def bytes_needed(
     """Bytes that a placement needs on each PNode. A ``data_parallel`` host needs room for microbatches too: it may be the only PNode."""
     needs = {
         peer: hosted_bytes(
-            network,
+            model,
             recipe,
             [v for v in spots if spots[v] == peer],
             recipe.rows,
@@ -289,6 +287,6 @@ def bytes_needed(
         for peer in dict.fromkeys(spots.values())
     }
     if data_parallel:
-        more = contributor_bytes(network, rows=recipe.rows, threads=1, delay=recipe.delay, updates=True)
+        more = contributor_bytes(model, rows=recipe.rows, threads=1, delay=recipe.delay, updates=True)
         needs = {peer: size + more for peer, size in needs.items()}
     return needs | {standby: needs[host] for host, standby in standbys.items()}

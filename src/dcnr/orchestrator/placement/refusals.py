@@ -39,7 +39,7 @@ def usable(problem: Problem) -> tuple[list[Candidate], str]:
     """The number of PNodes that lack torch."""
     for pnode in problem.candidates:
         missing_types = problem.node_types - pnode.node_types if pnode.node_types else frozenset()
-        if not pnode.has_torch and not problem.network.int8_base:
+        if not pnode.has_torch and not problem.model.int8_base:
             light += 1
         elif missing_types:
             without.append(missing_types)
@@ -111,11 +111,11 @@ def missing_memory(problem: Problem, units: list[Unit], candidates: list[Candida
 
 def memory_saving_hint(problem: Problem) -> str:
     """A hint on how much memory ``--weight-gradients microbatch`` would save, or with LoRA what shorter examples would; '' = none."""
-    if problem.network.frozen and problem.training:
-        activations = memory_of(problem, tuple(problem.network.vnodes), 1).activations
+    if problem.model.frozen and problem.training:
+        activations = memory_of(problem, tuple(problem.model.vnodes), 1).activations
         return f" ({mb(activations)} are activations, which shrink with --context and with more --microbatches)"
     if problem.gradient_bits:  # There is no other way for it.
         return ""
-    everything = tuple(v for v in problem.network.vnodes if problem.only is None or v in problem.only)
+    everything = tuple(v for v in problem.model.vnodes if problem.only is None or v in problem.only)
     less = need_of(problem, everything, 1) - need_of(replace(problem, weight_gradients="microbatch"), everything, 1)
     return f" (--weight-gradients microbatch needs {mb(less)} less)" if less else ""

@@ -127,9 +127,9 @@ def place_updaters(problem: Problem) -> Placement | str:
     if not problem.gradient_bits or not whole or problem.twins:
         return ""
 
-    need, prefer = updating_bytes(problem, tuple(problem.network.vnodes)), problem.prefer_class
+    need, prefer = updating_bytes(problem, tuple(problem.model.vnodes)), problem.prefer_class
     here = possible_contributors(problem)
-    large = [c for c in here if c.holds(problem.network, partial(updating_bytes, problem), need)]
+    large = [c for c in here if c.holds(problem.model, partial(updating_bytes, problem), need)]
     # The work of updaters is not audited.
     fitting = [c for c in large if c.trusted]
     kept = any(prefer in offered_classes(c) for c in fitting)
@@ -156,7 +156,7 @@ def place_updaters(problem: Problem) -> Placement | str:
     how = f"as PNode {second.peer[:8]} does" if second else "alone"
     free = f"{mb(host.group_bytes)} free" + (" in its group" if host.member_bytes else "")
     why = f"it updates the model {how}, {mb(need)} of {free}; others compute microbatches, too"
-    spots = dict.fromkeys(problem.network.vnodes, host.peer)
+    spots = dict.fromkeys(problem.model.vnodes, host.peer)
     return Placement(
         spots=spots,
         window=1,
@@ -263,7 +263,7 @@ def _near_data(problem: Problem, stages: Stages, assignment: list[int]) -> tuple
     near.sort(key=lambda host: not candidates[host].trusted)
     if not near:
         return assignment, frozenset()
-    definition = problem.network.definition
+    definition = problem.model.definition
     names = {entry.node_id for entry in definition.inputs} | {cost.node_id for cost in definition.costs}
     reading = {host for unit, host in zip(stages.units, assignment, strict=True) if not names.isdisjoint(unit.vnodes)}
     taken = _staying(problem, stages, assignment)
@@ -413,10 +413,10 @@ def _finish(
 ) -> Placement:
     """Turns an assignment into a placement with reasons, and with the largest window that fits: at most a few more microbatches than
     segments. ``near_data`` and ``trusted``: PNodes that were chosen by :func:`_near_data` and :func:`_on_trusted`."""
-    network, candidates = problem.network, stages.candidates
+    model, candidates = problem.model, stages.candidates
     peers = {v: candidates[host].peer for unit, host in zip(stages.units, assignment, strict=True) for v in unit.vnodes}
-    spots = {v: peers[v] for v in network.vnodes if v in peers}
-    window = len(network.segments({v: str(p) for v, p in spots.items()}, problem.only)) + problem.window_extra
+    spots = {v: peers[v] for v in model.vnodes if v in peers}
+    window = len(model.segments({v: str(p) for v, p in spots.items()}, problem.only)) + problem.window_extra
     stages.load(assignment)
     predicted = stages.predicted()
     times = {c.peer: predicted[c.peer] for c in problem.candidates if c.peer in predicted}

@@ -29,7 +29,7 @@ from dcnr.errors import (
 from dcnr.ids import LogIndex, PeerId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, from_canonical_json
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe import dataset
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
@@ -159,7 +159,7 @@ class Clients:
         is_restricted = self._effects.community is not None and owner.active and owner.access.is_known
         return m.SessionInfo(
             session=owner.id,
-            network=owner.network.id,
+            network=owner.model.id,
             network_name=owner.record.network_name,
             dataset=owner.record.dataset,
             state=owner.status,
@@ -233,8 +233,8 @@ class Clients:
                 await self._wait_briefly(sessions.look_for(""))
                 return m.NetworkList(networks=tuple(self._network_info(n) for n in sessions.networks.values()))
             case m.GetNetwork(network=name):
-                network = await sessions.find_new(name, sessions.find_network)
-                return m.NetworkDefinition(network=network.id, definition=canonical_json(network.definition))
+                model = await sessions.find_new(name, sessions.find_network)
+                return m.NetworkDefinition(network=model.id, definition=canonical_json(model.definition))
             case m.CreateSession():
                 await sessions.all_fresh()
                 return await self._creation.create(request, message)
@@ -327,17 +327,17 @@ class Clients:
 
     async def _create_network(self, request: int, message: m.CreateNetwork) -> m.NetworkCreated:
         try:
-            network = analyse(from_canonical_json(message.definition))
+            model = analyse(from_canonical_json(message.definition))
         except (KeyError, TypeError, ValueError) as error:
             raise InvalidNetwork([f"not a model definition: {error}"]) from error
-        if canonical_json(network.definition) != message.definition:
+        if canonical_json(model.definition) != message.definition:
             raise InvalidNetwork(["the definition is not in its canonical form"])
-        check_charter(self._effects, network.id)
-        check_limit(self._effects, "parameters", network.parameter_count)
-        if network.id not in self._sessions.networks:
+        check_charter(self._effects, model.id)
+        check_limit(self._effects, "parameters", model.parameter_count)
+        if model.id not in self._sessions.networks:
             await self._wait_briefly(self.releases.fresh())
-            self.releases.check_name(network.definition.name)
-        key = definition_key(network.id)
+            self.releases.check_name(model.definition.name)
+        key = definition_key(model.id)
 
         def late(reason: str) -> None:
             self._effects.refuse(request, StoreUnavailable(f"{key} could not be stored: {reason}"))
@@ -345,16 +345,16 @@ class Clients:
         existing = await self._effects.write(key, message.definition, late)
         if existing not in (None, message.definition):
             raise CorruptObject(f"{key} is damaged in the store: delete it there, then create the model again")
-        self._sessions.networks[network.id] = network
-        return m.NetworkCreated(network=network.id)
+        self._sessions.networks[model.id] = model
+        return m.NetworkCreated(network=model.id)
 
     @staticmethod
-    def _network_info(network: Network) -> m.NetworkInfo:
+    def _network_info(model: Model) -> m.NetworkInfo:
         return m.NetworkInfo(
-            network=network.id,
-            name=network.definition.name,
-            parameters=network.parameter_count,
-            vnodes=len(network.vnodes),
+            network=model.id,
+            name=model.definition.name,
+            parameters=model.parameter_count,
+            vnodes=len(model.vnodes),
         )
 
     # --- sessions -------------------------------------------------------------------------------------------
@@ -391,14 +391,14 @@ class Clients:
         await self._wait_briefly(self._sessions.remove(owner))
 
     async def _resume(self, owner: Owner, extension: Extension | None = None) -> None:
-        check_charter(self._effects, owner.network.id, owner.record.dataset)
+        check_charter(self._effects, owner.model.id, owner.record.dataset)
         await _check_dataset(owner)
         if owner.state.status in ENDED:
             check_limit(self._effects, "sessions", 1 + self._sessions.unfinished)
         if await self._effects.read(dataset.manifest_key(owner.record.dataset)) is None:
             raise Refused(f"its dataset {owner.record.dataset[:12]} was deleted: add the same data again first")
         try:
-            targets = await load_targets(self._effects, owner.network, owner.record)
+            targets = await load_targets(self._effects, owner.model, owner.record)
         except InvalidData as error:
             raise Refused(str(error)) from error
         if owner.log.closed:

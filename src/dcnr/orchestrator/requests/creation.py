@@ -23,7 +23,7 @@ from dcnr.ids import DatasetId
 from dcnr.model.compatibility import recorded, required
 from dcnr.model.lora import LoRA, check_base, check_continued, is_lora
 from dcnr.model.memory_budget import memory_option, needed_bytes
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe import dataset
 from dcnr.model.recipe.columns import reading
 from dcnr.model.recipe.fit import context_of, same_weights
@@ -65,12 +65,12 @@ class Creation:
         message = replace(message, nonce=sessions.succession.lineage.nonce(message.nonce))
         if message.network not in sessions.networks:
             await sessions.look_for(message.network)  # Another orchestrator may have just created it.
-        network = sessions.networks.get(message.network)
-        if network is None:
+        model = sessions.networks.get(message.network)
+        if model is None:
             raise UnknownName(f"unknown model {message.network!r}: create it first")
         if message.name or message.init_from:
             await self._releases.fresh()
-        recipe = self._recipe(network, message)
+        recipe = self._recipe(model, message)
         for existing in sessions.owners.values():
             if existing.record.nonce == message.nonce:  # The client repeats a request whose answer was lost.
                 return m.SessionCreated(session=existing.id)
@@ -80,26 +80,26 @@ class Creation:
                 "--listen` and an address that others reach, and send them an invite (`dcnr invite`)",
                 argument="redundancy",
             )
-        check_limit(effects, "parameters", network.parameter_count)
+        check_limit(effects, "parameters", model.parameter_count)
         check_limit(effects, "sessions", 1 + sessions.unfinished)
 
-        run = rewritten(network, (*TRAINING, *recipe.rewrites))
-        begins = await self._source(message.init_from, network, recipe.lora) if message.init_from else None
+        run = rewritten(model, (*TRAINING, *recipe.rewrites))
+        begins = await self._source(message.init_from, model, recipe.lora) if message.init_from else None
         data = await effects.read(dataset.manifest_key(message.dataset))
         if data is None:
             raise UnknownName(f"unknown dataset {message.dataset}: add it first with `dcnr data add`")
         described = dataset.Manifest.from_bytes(data)
         if described.id != message.dataset:
             raise CorruptObject(f"{dataset.manifest_key(message.dataset)} is damaged: add the data again")
-        record = self._record(network, run, described, recipe, message)
+        record = self._record(model, run, described, recipe, message)
         if begins is not None:
             learned, source = begins
-            check_numbers(learned, network.definition, recipe.columns, described)
+            check_numbers(learned, model.definition, recipe.columns, described)
             record = replace(record, init=source)
         if effects.community is not None and (await effects.session_standing(record)).withdrawn:
             raise Refused(f"dataset {described.name!r} {WITHDRAWN_TEXT}")
-        targets = await load_targets(effects, reading(network, recipe.columns), record)
-        await self._check_room(network, run, record)
+        targets = await load_targets(effects, reading(model, recipe.columns), record)
+        await self._check_room(model, run, record)
         await self._copy_source(record)
         release = release_in(record.init)
         if recipe.int8_base and release:
@@ -112,7 +112,7 @@ class Creation:
         earlier = await effects.write(record_key(record.id), record.to_bytes(), late)
         if record.id not in sessions.owners:
             if earlier is None or earlier == record.to_bytes():
-                owner = sessions.add(record.id, record, network, SessionState(), targets)
+                owner = sessions.add(record.id, record, model, SessionState(), targets)
                 created = {"network": record.network_name, "steps": record.recipe.steps}
                 effects.emit("session_created", record.id, with_model_name(created, effects.model_name(record)))
                 owner.acquire()
@@ -121,15 +121,15 @@ class Creation:
                 await sessions.read(record.id)  # Another orchestrator has already received the same request.
         return m.SessionCreated(session=record.id)
 
-    def _recipe(self, network: Network, message: m.CreateSession) -> Recipe:
+    def _recipe(self, model: Model, message: m.CreateSession) -> Recipe:
         """The requested recipe. Raises :class:`DCNRError` if there cannot be such a session."""
         check_charter(self._effects, message.network, message.dataset)
         recipe = Recipe.from_bytes(message.recipe)
         if recipe.mode != "exact":
             raise NotInThisVersion(f"mode {recipe.mode!r} is not supported in this version")
         recipe.check_delay()
-        check_base(recipe.lora, message.init_from, network.definition.name)
-        check_frozen(network.definition, recipe.lora)
+        check_base(recipe.lora, message.init_from, model.definition.name)
+        check_frozen(model.definition, recipe.lora)
         check_name(message.name)
         if any(message.name == other.definition.name for other in self._sessions.networks.values()):
             raise UsageError(f"name: {message.name!r} is the name of a model, choose another one", argument="name")
@@ -139,15 +139,15 @@ class Creation:
             raise UsageError(
                 f"name: {message.name!r} is the beginning of a session's id, choose another one", argument="name"
             )
-        if not network.definition.costs:
-            raise InvalidNetwork([f"model {network.definition.name!r} has no cost, which training needs"])
+        if not model.definition.costs:
+            raise InvalidNetwork([f"model {model.definition.name!r} has no cost, which training needs"])
         return recipe
 
-    async def _source(self, name: str, network: Network, lora: LoRA | None) -> tuple[Learned, InitialCheckpoint]:
+    async def _source(self, name: str, model: Model, lora: LoRA | None) -> tuple[Learned, InitialCheckpoint]:
         """Resolves ``--init-from``: a checkpoint as ``SESSION[@STEP]``, or a release. Raises :class:`UsageError`, or
         :class:`InvalidNetwork` with every parameter that differs."""
         session, step = checkpoint_named(name)
-        network = rewritten(network, TRAINING)
+        model = rewritten(model, TRAINING)
         try:
             owner = self._sessions.find(session)
         except UnknownName:
@@ -155,7 +155,7 @@ class Creation:
                 raise
             written = await self._releases.network(release)
             check_continued(lora, release.rewrites, release.name)
-            same_weights(network, rewritten(written, [one for one in release.rewrites if not is_lora(one)]), "release")
+            same_weights(model, rewritten(written, [one for one in release.rewrites if not is_lora(one)]), "release")
             learned = Learned(
                 name=release.name,
                 kind="release",
@@ -179,7 +179,7 @@ class Creation:
         if commit is None:
             known = ", ".join(map(str, commits))
             raise UsageError(f"session {owner.id} has no checkpoint of step {step}, but of {known}")
-        same_weights(network, owner.network)
+        same_weights(model, owner.model)
         assert commit.manifest is not None
         await self._releases.unchecked.record(commit.manifest, *copy_of(owner, commit))
         learned = Learned(
@@ -218,14 +218,14 @@ class Creation:
         await self._effects.write(manifest_key(record.id, source.manifest), manifest.to_bytes())
 
     def _record(
-        self, network: Network, run: Network, manifest: dataset.Manifest, recipe: Recipe, message: m.CreateSession
+        self, model: Model, run: Model, manifest: dataset.Manifest, recipe: Recipe, message: m.CreateSession
     ) -> Record:
         """Checks the dataset against the rewritten model, and builds the record of everything that can change a bit."""
         context = context_of(run, manifest, recipe)
         if recipe.mixed and (reason := why_not_mixed(run)):
             raise UsageError(f"exact mixed: {reason}", argument="exact")
         run = reading(run, recipe.columns)
-        catalogue, node_types = recorded((network, run))
+        catalogue, node_types = recorded((model, run))
         self._created_unix_s = max(self._effects.unix_s(), math.nextafter(self._created_unix_s, math.inf))
         return Record(
             network=run.id,
@@ -246,12 +246,12 @@ class Creation:
             name=message.name,
         )
 
-    async def _check_room(self, network: Network, run: Network, record: Record) -> None:
-        """Raises :class:`NoCapacity` unless all PNodes together could hold the session when idle. ``run`` is ``network`` after rewrites. A
+    async def _check_room(self, model: Model, run: Model, record: Record) -> None:
+        """Raises :class:`NoCapacity` unless all PNodes together could hold the session when idle. ``run`` is ``model`` after rewrites. A
         lack of PNodes with torch, portable kernels or an int8 base, or of memory that only ``weight_gradients="step"`` needs, is no refusal: the
         session waits."""
         effects = self._effects
-        node_types = required((network, run), record.catalogue, record.node_types)
+        node_types = required((model, run), record.catalogue, record.node_types)
         problem = self._sessions.planner.problem(
             run, record, node_types, lambda peer, node: node.capabilities.memory_bytes
         )

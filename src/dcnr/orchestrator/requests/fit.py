@@ -22,18 +22,18 @@ async def fit_of_model(name: str, find: FindVersion) -> m.Fit:
 async def fit_of_session(owner: Owner, find: FindVersion) -> m.Fit:
     """A session that does not fit alone was refused at its creation."""
     current, base = await _current(find), ""
-    if current is not None and owner.network.int8_base and (release := release_in(owner.record.init)):
+    if current is not None and owner.model.int8_base and (release := release_in(owner.record.init)):
         frozen = (await _version(release, find)).states
-        if all(current.states.get(vnode) == frozen.get(vnode) for vnode in owner.network.frozen):
+        if all(current.states.get(vnode) == frozen.get(vnode) for vnode in owner.model.frozen):
             base = current.need.base
-    demand = least_training_demand(owner.network, owner.recipe, base or owner.id, owner.effects.limits)
+    demand = least_training_demand(owner.model, owner.recipe, base or owner.id, owner.effects.limits)
     turns = "" if current is None else why_in_turns(owner.effects, demand_of(current), demand)
     return m.Fit(least_bytes=demand.least_bytes, turns=turns)
 
 
 async def _version(name: str, find: FindVersion) -> ModelVersion:
     weights = await find(name, INT8)
-    return weights.in_precision(precision_for(weights.network))
+    return weights.in_precision(precision_for(weights.model))
 
 
 async def _current(find: FindVersion) -> ModelVersion | None:

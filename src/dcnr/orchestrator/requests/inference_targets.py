@@ -8,7 +8,7 @@ from functools import partial
 from dcnr.errors import DCNRError, NotFound, NotInThisVersion, Unavailable, UnknownName
 from dcnr.ids import NetworkId
 from dcnr.model.kv_cache_support import why_no_kv_cache
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.release_metadata import is_unmerged
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.merging import must_merge
@@ -100,10 +100,10 @@ class InferenceTargets:
         try:
             return ModelSource.of_session(self._sessions.find(target))
         except UnknownName:
-            network = self._sessions.find_network(target)
-        source = self._newest(network)
+            model = self._sessions.find_network(target)
+        source = self._newest(model)
         if source is None or not source.checkpoints:
-            names = ", ".join(map(repr, self._releases.names_of(network.id)[-_SUGGESTED_RELEASES:]))
+            names = ", ".join(map(repr, self._releases.names_of(model.id)[-_SUGGESTED_RELEASES:]))
             instead = f", or name a release of it: {names}" if names else ""
             raise missing(f"model {target!r} has no session with a checkpoint: train it first{instead}")
         return source
@@ -115,17 +115,17 @@ class InferenceTargets:
         try:
             return ModelSource.of_session(self._sessions.find(target))
         except UnknownName:
-            network = self._sessions.find_network(target)
-        return self._newest(network) or self._fixed_source(network)
+            model = self._sessions.find_network(target)
+        return self._newest(model) or self._fixed_source(model)
 
-    def _newest(self, network: Network) -> ModelSource | None:
+    def _newest(self, model: Model) -> ModelSource | None:
         """A model's newest session with a checkpoint, or else its newest one."""
-        owners = [owner for owner in self._sessions.owners.values() if owner.network.id == network.id]
+        owners = [owner for owner in self._sessions.owners.values() if owner.model.id == model.id]
         newest = max(owners, key=lambda o: (bool(o.state.commits), o.record.created_unix_s, o.id), default=None)
         return None if newest is None else ModelSource.of_session(newest)
 
-    def _fixed_source(self, network: Network, release: Release | None = None) -> ModelSource:
-        key = (network.id, "" if release is None else release.id)
+    def _fixed_source(self, model: Model, release: Release | None = None) -> ModelSource:
+        key = (model.id, "" if release is None else release.id)
         if key not in self._fixed:
-            self._fixed[key] = ModelSource.fixed(network, release, partial(self._releases.privacy, key[1]))
+            self._fixed[key] = ModelSource.fixed(model, release, partial(self._releases.privacy, key[1]))
         return self._fixed[key]

@@ -19,12 +19,12 @@ EXCLUDED = "its results for this session were wrong, or it has held up steps"
 def missing_software(session: SessionView, node: Node) -> str:
     """The software that a PNode lacks to take part in a session, as a sentence for users; '' = nothing."""
     offered = node.capabilities
-    if lacks_torch(session.network, offered):
+    if lacks_torch(session.model, offered):
         return NO_TORCH
     types = announced(offered.catalogue, offered.node_types)
     if types and not session.node_types <= types:
         return "it does not know all node types of the model: upgrade DCNR, or install the package that has them"
-    needed = set(session.recipe.needs(own_optimizers(session.network)))
+    needed = set(session.recipe.needs(own_optimizers(session.model)))
     if release_in(session.record.init):
         needed.add(RELEASES)
     if session.state.data_parallel and offered.portable_class:

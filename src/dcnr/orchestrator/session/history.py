@@ -69,7 +69,7 @@ class History:
         """Count the dataset's targets that enter the loss, and correct the token counts of past steps. That is only needed if this
         orchestrator has not owned the session so far. Raises :class:`InvalidData`."""
         if self._batches.targets is UNCOUNTED:
-            self._batches.targets = await load_targets(self._effects, self._batches.network, self._batches.record)
+            self._batches.targets = await load_targets(self._effects, self._batches.model, self._batches.record)
             self.steps = [replace(event, tokens=self._tokens(event.step)) for event in self.steps]
 
     def add(self, step: int, loss: float, scale: float, metrics: Mapping[str, float]) -> None:

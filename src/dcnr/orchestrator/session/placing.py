@@ -101,7 +101,7 @@ class Placing:
         if session.record.init is not None and session.commits.initial is None and not session.state.commits:
             session.suspend(0, "the initial weights of the session cannot be read")
             return
-        if session.checkpoints.wanted and forbidden(session.effects, session.network.id, session.record.dataset):
+        if session.checkpoints.wanted and forbidden(session.effects, session.model.id, session.record.dataset):
             # PNodes would refuse its tickets, so the checkpoint for which the suspension waits would never come.
             session.suspend(session.state.newest().step, events.REQUESTED)
             return
@@ -197,7 +197,7 @@ class Placing:
         """The memory that other work leaves to the session on a PNode."""
         session, node = self._session, self._session.effects.nodes[peer]
         room, _ = self._refused.get(peer, (node.capabilities.memory_bytes, ""))
-        return min(session.effects.nodes.free_bytes(node, session.id, session.network), room)
+        return min(session.effects.nodes.free_bytes(node, session.id, session.model), room)
 
     def problem(self, *, last_resort: bool = False, together: bool = False) -> Problem:
         """The current input for the placement search: model, recipe and candidate PNodes. ``last_resort``: including PNodes on probation.
@@ -205,7 +205,7 @@ class Placing:
         session = self._session
         classes = [s.numeric_class for s in session.state.placement.values()]
         problem = self._planner.problem(
-            session.network,
+            session.model,
             session.extended(),
             session.node_types,
             self._free_bytes,
@@ -281,7 +281,7 @@ class Placing:
         session, nodes = self._session, self._session.effects.nodes
         peers = {*answer.spots.values(), *answer.standbys.values()}
         usable = {peer: nodes.usable(peer) for peer in peers if session.access.admits(peer)}
-        offers = {peer: offer_for(session.network, node.capabilities) for peer, node in usable.items() if node}
+        offers = {peer: offer_for(session.model, node.capabilities) for peer, node in usable.items() if node}
         if not all(peer in offers and answer.numeric_class in ("", *offered_classes(offers[peer])) for peer in peers):
             self.place()
             return
@@ -380,8 +380,8 @@ class Placing:
     def _needs(
         self, of: SessionState | Placement, spots: Mapping[VNodeId, PeerId], standbys: Mapping[PeerId, PeerId]
     ) -> dict[PeerId, int]:
-        network, recipe = self._session.network, self._session.recipe
-        return bytes_needed(network, recipe, of.window, spots, standbys, data_parallel=of.data_parallel)
+        model, recipe = self._session.model, self._session.recipe
+        return bytes_needed(model, recipe, of.window, spots, standbys, data_parallel=of.data_parallel)
 
     def ticket_answer(self, peer: PeerId, answer: m.TicketAnswer) -> None:
         session, effects = self._session, self._session.effects

@@ -9,7 +9,7 @@ from dataclasses import replace
 from dcnr.community.trust.readers import Privacy
 from dcnr.ids import Epoch, Incarnation, PeerId, SessionId, VNodeId
 from dcnr.model.compatibility import required
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.audit.pipeline.audits import Audits
 from dcnr.orchestrator.community.access import SessionAccess
@@ -53,16 +53,16 @@ class Session(ABC):
         effects: Effects,
         id: SessionId,
         record: Record,
-        network: Network,
+        model: Model,
         state: SessionState,
         targets: Targets,
         evaluate: Callable[[Base, int, OnEvaluated], None],
     ) -> None:
         self.effects, self.id, self.record = effects, id, record
-        self.written = network
+        self.written = model
         """The model as in its file. ``network`` is the model as rewritten for training."""
-        self.network = record.computed(network)
-        self.node_types = required((network, self.network), record.catalogue, record.node_types)
+        self.model = record.computed(model)
+        self.node_types = required((model, self.model), record.catalogue, record.node_types)
         """Fingerprints of the node types that a PNode needs for this model."""
         self.phase = Phase.STARTING
         """The session's phase at this orchestrator. Only :meth:`become` changes it."""
@@ -85,16 +85,16 @@ class Session(ABC):
         """Runner of the coroutine that acquires or places the session. At most one runs at a time, and ``interrupt`` cancels it."""
         self.log = log = SessionLog(effects=effects, id=id, state=state, superseded=self._step_down)
         self.commits = commits = Commits(
-            log=log, network=self.network, init=record.init, emit=self.emit, active=lambda: self.active
+            log=log, model=self.model, init=record.init, emit=self.emit, active=lambda: self.active
         )
         self.checkpoints = Checkpoints(log=log, commits=commits, owner=self)
         self.peer_snapshots = PeerSnapshots(
-            log=log, network=self.network, commits=commits, checkpoints=self.checkpoints, owner=self
+            log=log, model=self.model, commits=commits, checkpoints=self.checkpoints, owner=self
         )
         self.hosting = Hosting(
-            log=log, written=network, commits=commits, peer_snapshots=self.peer_snapshots, session=self
+            log=log, written=model, commits=commits, peer_snapshots=self.peer_snapshots, session=self
         )
-        self.batches = Batches(self.network, record, targets)
+        self.batches = Batches(self.model, record, targets)
         self.evaluations = EvaluationSchedule(
             recipe=lambda: self.recipe, compute=evaluate, emit=self.emit, over=self.finish_if_done
         )
@@ -198,8 +198,8 @@ class Session(ABC):
     def begin_steps(self, base_step: int) -> StepMachine:
         """Start to track the steps after ``base_step`` on the current placement."""
         self.steps = StepMachine(
-            network=self.network,
-            segments=self.network.segments({v: str(peer) for v, peer in self.state.spots().items()}),
+            model=self.model,
+            segments=self.model.segments({v: str(peer) for v, peer in self.state.spots().items()}),
             recipe=self.recipe,
             base_step=base_step,
             window=self.state.window,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from dcnr.ids import Incarnation, PeerId, SessionId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.community.access import SessionAccess
 from dcnr.orchestrator.effects import Effects
@@ -24,8 +24,8 @@ class SessionView(Protocol):
     effects: Effects
     id: SessionId
     record: Record
-    written: Network
-    network: Network
+    written: Model
+    model: Model
     node_types: frozenset[str]
     batches: Batches
     commits: Commits

@@ -182,8 +182,8 @@ class StandbyRole:
         await releases.fresh()
         if (release := next((one for one in releases.readable.values() if one.network == id), None)) is None:
             raise Unreachable("this standby only knows the models of its releases, and only by their ids")
-        network = await releases.network(release)
-        return m.NetworkDefinition(network=network.id, definition=canonical_json(network.definition))
+        model = await releases.network(release)
+        return m.NetworkDefinition(network=model.id, definition=canonical_json(model.definition))
 
     async def _release(self, target: str, precision: str) -> ModelVersion:
         releases = self._parts.clients.releases

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from dcnr.errors import InvalidData
 from dcnr.model.metrics import predicts_tokens
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.targets import Targets, load_lengths
 from dcnr.protocol import messages as m
@@ -20,11 +20,9 @@ _SIZES_PER_DOUBLING = 8
 class Batches:
     """The training batches of a session, which follow from its record alone."""
 
-    def __init__(self, network: Network, record: Record, targets: Targets) -> None:
-        self.network, self.record, self.targets = network, record, targets
-        self.rows_per_step = (
-            None if predicts_tokens(network) and not network.trims_padding else record.recipe.batch_size
-        )
+    def __init__(self, model: Model, record: Record, targets: Targets) -> None:
+        self.model, self.record, self.targets = model, record, targets
+        self.rows_per_step = None if predicts_tokens(model) and not model.trims_padding else record.recipe.batch_size
         """Examples per step; ``None`` if throughput is counted in tokens. Of chat examples, only the answers' tokens are known here."""
         self._valid_targets: tuple[m.CostTargets, ...] = ()
         """The valid targets of every step, if all examples have equally many."""
@@ -40,7 +38,7 @@ class Batches:
                 total = max(sum(lengths), 1)
                 self._lengths = [max(length, 1) * len(lengths) / total for length in lengths]
 
-        if self._lengths is None and self.network.int8_base and self.network.trims_padding:
+        if self._lengths is None and self.model.int8_base and self.model.trims_padding:
             self._lengths = []
             effects.flows.start(read())
 
@@ -57,7 +55,7 @@ class Batches:
         """For each loss, the number of targets in the whole step that are not ignored."""
         batch_size = self.record.recipe.batch_size
         if self.record.valid_targets_per_row < 0:
-            return self.targets.of(self.network, "train", self.record.examples(step, 0, batch_size))
+            return self.targets.of(self.model, "train", self.record.examples(step, 0, batch_size))
         if not self._valid_targets:
-            self._valid_targets = self.targets.of(self.network, "train", range(batch_size))
+            self._valid_targets = self.targets.of(self.model, "train", range(batch_size))
         return self._valid_targets

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import Sha256, VNodeId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.protocol import messages as m
 from dcnr.protocol.machine import StoreDelete, StoreFailed, StoreList, StoreListed
@@ -37,7 +37,7 @@ class Commits:
         self,
         *,
         log: SessionLog,
-        network: Network,
+        model: Model,
         init: InitialCheckpoint | None,
         emit: Callable[[events.SessionEvent], None],
         active: Callable[[], bool],
@@ -49,8 +49,8 @@ class Commits:
         """Clipping factor of every step, for the manifests; 1.0 is left out."""
         self.initial: CheckpointManifest | None = None
         """Manifest of the session's initial weights, if they come from another session or a release."""
-        self.stateful = tuple(v for v, info in network.vnodes.items() if info.parameters)
-        self.owned = tuple(v for v in self.stateful if v not in network.frozen)
+        self.stateful = tuple(v for v, info in model.vnodes.items() if info.parameters)
+        self.owned = tuple(v for v in self.stateful if v not in model.frozen)
         """VNodes whose states the hosts upload for a checkpoint. For the frozen ones, it names the objects of the session's release."""
         self.in_use: Callable[[int], bool] = lambda step: False
         """Callback that tells whether audits or rollbacks still need a step's checkpoint, although newer ones are verified."""
@@ -59,7 +59,7 @@ class Commits:
         self.mirrored: dict[str, int] = {}
         """Step of the checkpoint that each standby, or the store's mirror (''), is copying. It must not be deleted meanwhile; 0 = none."""
         self._log, self._effects, self._id = log, log.effects, log.id
-        self._network = network
+        self._model = model
         self._init = init
         self._emit = emit
         self._active = active
@@ -70,7 +70,7 @@ class Commits:
 
     def version(self, vnode: VNodeId, step: int) -> int:
         """Version of a VNode's state after ``step``: the step itself, or 0 if the VNode is not trained."""
-        return step if self._network.uses(vnode) else 0
+        return step if self._model.uses(vnode) else 0
 
     async def load(self) -> None:
         """Reads the manifests of all commits, newest first, and of the initial weights. A commit without a manifest is invalidated."""
@@ -99,8 +99,8 @@ class Commits:
             try:
                 manifest = await self.read(base.manifest)
                 # Untrained VNodes have the states of an older placement's checkpoint, or none if they follow from the seed.
-                trained = {v: state for v, state in manifest.states.items() if self._network.uses(v)}
-                versions = {v: base.step for v in self.stateful if self._network.uses(v)}
+                trained = {v: state for v, state in manifest.states.items() if self._model.uses(v)}
+                versions = {v: base.step for v in self.stateful if self._model.uses(v)}
                 replace(manifest, states=trained).check(base.step, versions)
                 self.manifests[base.manifest] = manifest
             except ProtocolError:
@@ -119,7 +119,7 @@ class Commits:
     def frozen(self) -> dict[VNodeId, StoredState]:
         """The release's object of each frozen VNode. Every manifest names them; a session is only placed if one can be read."""
         manifests = (each for each in (*self.manifests.values(), self.initial) if each is not None)
-        return {v: each.states[v] for each in manifests for v in each.states if v in self._network.frozen}
+        return {v: each.states[v] for each in manifests for v in each.states if v in self._model.frozen}
 
     def known(self) -> list[RestorePoint]:
         """The initial state and all commits, as far as their manifests are known."""
@@ -195,7 +195,7 @@ class Commits:
     async def _damage(self, base: Base) -> str:
         """Key of a checkpoint's first damaged object in the store, with the reason; '' = there is none. Frozen weights are not read."""
         assert base.manifest is not None
-        states = (state for v, state in self.manifests[base.manifest].states.items() if v not in self._network.frozen)
+        states = (state for v, state in self.manifests[base.manifest].states.items() if v not in self._model.frozen)
         damaged = await self._effects.damaged(tuple(dict.fromkeys(object_key(self._id, s.sha256) for s in states)))
         return ": ".join(min(damaged.items())) if damaged else ""
 

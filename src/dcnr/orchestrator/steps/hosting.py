@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Protocol
 
 from dcnr.ids import Instance, PeerId, VNodeId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.orchestrator.community.access import SessionAccess
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits, RestorePoint
@@ -45,7 +45,7 @@ class Hosting:
         self,
         *,
         log: SessionLog,
-        written: Network,
+        written: Model,
         commits: Commits,
         peer_snapshots: PeerSnapshots,
         session: HostedSession,

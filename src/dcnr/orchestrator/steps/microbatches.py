@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from dcnr.ids import PeerId, SessionId, VNodeId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.batches import Batches
 from dcnr.protocol import messages as m
@@ -23,7 +23,7 @@ class OpenMicrobatches:
 
     def __init__(self, effects: Effects, id: SessionId, batches: Batches) -> None:
         self._effects, self._id, self._batches = effects, id, batches
-        self._columns = _needed_columns(batches.network)
+        self._columns = _needed_columns(batches.model)
         self._opened: dict[Key, dict[PeerId, m.OpenMicrobatch]] = {}
         self._waiting: dict[Key, set[PeerId]] = {}
 
@@ -89,11 +89,11 @@ class OpenMicrobatches:
         self._waiting = {}
 
 
-def _needed_columns(network: Network) -> dict[VNodeId, tuple[str, ...]]:
+def _needed_columns(model: Model) -> dict[VNodeId, tuple[str, ...]]:
     """Per VNode, the dataset columns that it reads as model inputs or as targets of a loss."""
     columns: dict[VNodeId, tuple[str, ...]] = {}
-    for entry in network.definition.inputs:
+    for entry in model.definition.inputs:
         columns[entry.node_id] = (*columns.get(entry.node_id, ()), entry.column)
-    for cost in network.definition.costs:
+    for cost in model.definition.costs:
         columns[cost.node_id] = (*columns.get(cost.node_id, ()), cost.target)
     return columns

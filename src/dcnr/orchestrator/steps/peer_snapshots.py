@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 
 from dcnr.ids import PeerId, Sha256, VNodeId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.checkpoints import Checkpoints
 from dcnr.orchestrator.steps.commits import Commits, RestorePoint
@@ -43,14 +43,14 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
     """Schedules and takes a session's peer snapshots, and offers the newest complete one as the starting state of a rollback or move."""
 
     def __init__(
-        self, *, log: SessionLog, network: Network, commits: Commits, checkpoints: Checkpoints, owner: SnapshotOwner
+        self, *, log: SessionLog, model: Model, commits: Commits, checkpoints: Checkpoints, owner: SnapshotOwner
     ) -> None:
-        updating = tuple(v for v in network.vnodes if network.uses(v))
+        updating = tuple(v for v in model.vnodes if model.uses(v))
         super().__init__(log=log, commits=commits, owner=owner, vnodes=updating)
         self.newest: RestorePoint | None = None
         self._checkpoints = checkpoints
         checkpoints.on_commit = self._overtaken
-        self._bytes = {vnode: stored_state_bytes(network, owner.recipe, [vnode]) for vnode in updating}
+        self._bytes = {vnode: stored_state_bytes(model, owner.recipe, [vnode]) for vnode in updating}
         """Size of each trained VNode's state."""
         self.size_bytes = sum(self._bytes.values())
         self.heir: PeerId | None = None

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from dcnr.ids import PeerId, VNodeId
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 from dcnr.model.recipe.recipe import Recipe, grad_scale, root_mean_square, step_loss
 from dcnr.protocol.messages import Loss, SegmentTime
 
@@ -55,7 +55,7 @@ class StepMachine:
     def __init__(
         self,
         *,
-        network: Network,
+        model: Model,
         segments: tuple[Segment, ...],
         recipe: Recipe,
         base_step: int,
@@ -68,7 +68,7 @@ class StepMachine:
         are accepted. ``audited``: hosts complete a step with non-finite numbers as well, so that it can be audited."""
         self.recipe = recipe
         self.window = window
-        self.updating = tuple(v for v in network.vnodes if network.uses(v))
+        self.updating = tuple(v for v in model.vnodes if model.uses(v))
         """The trained VNodes in the order of ``nodes``, which is the order of the clipping sum."""
         self.base_step = self.done_step = base_step
         self.times: dict[int, SegmentTime] = {}
@@ -81,12 +81,12 @@ class StepMachine:
         """(segment, step, microbatch) inferred to be done from upstream. The host's own report is still to come, and adds only the timing."""
         self._is_confirmed = is_confirmed
         self._audited = audited
-        self._costs = {c.node_id: (i, c.weight) for i, c in enumerate(network.definition.costs)}
-        self._weights = tuple(c.weight for c in network.definition.costs)
-        self._order = {v: i for i, v in enumerate(network.vnodes)}
-        self._metrics = network.definition.metrics
+        self._costs = {c.node_id: (i, c.weight) for i, c in enumerate(model.definition.costs)}
+        self._weights = tuple(c.weight for c in model.definition.costs)
+        self._order = {v: i for i, v in enumerate(model.vnodes)}
+        self._metrics = model.definition.metrics
         self._elements = {
-            metric.name: network.vnodes[metric.node_id].outputs[metric.slot_id].elements * recipe.batch_size
+            metric.name: model.vnodes[metric.node_id].outputs[metric.slot_id].elements * recipe.batch_size
             for metric in self._metrics
             if metric.type == "activation_rms"
         }

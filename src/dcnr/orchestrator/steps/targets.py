@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from dcnr.errors import InvalidData
 from dcnr.ids import sha256_of
 from dcnr.model.graph import CostSpec
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import IGNORED_TARGET, Manifest, Shard, shard_key
 from dcnr.model.types import CATALOGUE
 from dcnr.orchestrator.effects import Effects
@@ -32,16 +32,16 @@ class Targets:
     def __init__(self, ignored: Ignored) -> None:
         self._ignored = ignored
 
-    def of(self, network: Network, split: str, rows: Sequence[int]) -> tuple[m.CostTargets, ...]:
+    def of(self, model: Model, split: str, rows: Sequence[int]) -> tuple[m.CostTargets, ...]:
         """The number of targets that are not ignored in the examples ``rows``, for each cost of the model in order."""
-        definition = network.definition
+        definition = model.definition
         return tuple(
             m.CostTargets(
                 vnode=cost.node_id,
                 count=len(rows) * target.elements
-                - self._left_out((cost.target, _ignored_by(network, cost), split), rows),
+                - self._left_out((cost.target, _ignored_by(model, cost), split), rows),
             )
-            for cost, target in zip(definition.costs, network.cost_targets(), strict=True)
+            for cost, target in zip(definition.costs, model.cost_targets(), strict=True)
         )
 
     def _left_out(self, part: CountKey, rows: Sequence[int]) -> int:
@@ -53,16 +53,16 @@ UNCOUNTED = Targets({})
 """Placeholder for a session that this orchestrator has only read, until ``History.count_targets`` replaces it."""
 
 
-def valid_targets_per_row(network: Network, manifest: Manifest, context: int) -> int:
+def valid_targets_per_row(model: Model, manifest: Manifest, context: int) -> int:
     """Number of valid targets per example, for a session's record; -1 = it varies, see :func:`load_targets`."""
-    if any(_ignored_by(network, cost) != IGNORED_TARGET for cost in network.definition.costs):
+    if any(_ignored_by(model, cost) != IGNORED_TARGET for cost in model.definition.costs):
         return -1
     return manifest.valid_targets_per_row(context)
 
 
-def _ignored_by(network: Network, cost: CostSpec) -> int:
+def _ignored_by(model: Model, cost: CostSpec) -> int:
     """The cost's ``ignore_index``; without one, a value that target columns cannot contain."""
-    info = network.vnodes[cost.node_id]
+    info = model.vnodes[cost.node_id]
     ignored = CATALOGUE[info.node.type].ignored(info.settings)
     return IGNORED_TARGET if ignored is None else ignored
 
@@ -94,9 +94,9 @@ class _ShardRead:
     counter: _Counter | None
 
 
-def _shard_reads(network: Network, manifest: Manifest, context: int) -> Iterator[_ShardRead]:
+def _shard_reads(model: Model, manifest: Manifest, context: int) -> Iterator[_ShardRead]:
     counted = {entry.column: {"train": entry.train, "validation": entry.validation} for entry in manifest.ignored}
-    for column, value in sorted({(cost.target, _ignored_by(network, cost)) for cost in network.definition.costs}):
+    for column, value in sorted({(cost.target, _ignored_by(model, cost)) for cost in model.definition.costs}):
         for split in ("train", "validation"):
             if value == IGNORED_TARGET:
                 for shard in counted.get(column, {}).get(split, ()):
@@ -111,7 +111,7 @@ def _shard_reads(network: Network, manifest: Manifest, context: int) -> Iterator
                 yield _ShardRead(part=(column, value, split), shard=shard, counter=counter)
 
 
-async def load_targets(effects: Effects, network: Network, record: Record) -> Targets:
+async def load_targets(effects: Effects, model: Model, record: Record) -> Targets:
     """Loads the counts of a dataset's ignored targets, if the record says that there are any. The dataset has those of -100; for another
     ``ignore_index``, the target column is read shard by shard and counted here. Raises :class:`InvalidData`."""
     ignored: dict[CountKey, bytes] = {}
@@ -123,13 +123,13 @@ async def load_targets(effects: Effects, network: Network, record: Record) -> Ta
             raise InvalidData("missing or damaged")
     except InvalidData as error:
         raise InvalidData(f"dataset {record.dataset}: {error}: add the data again to repair it") from error
-    for cost in network.definition.costs if manifest.origin is not None else ():
-        if (value := _ignored_by(network, cost)) != IGNORED_TARGET:
+    for cost in model.definition.costs if manifest.origin is not None else ():
+        if (value := _ignored_by(model, cost)) != IGNORED_TARGET:
             raise InvalidData(
                 f"{cost.node_id} ignores targets of {value}, which cannot be counted in a table on another server: copy "
                 f"its rows with `dcnr data add --copy`, or mark ignored targets with {IGNORED_TARGET}"
             )
-    for reading in _shard_reads(network, manifest, record.context):
+    for reading in _shard_reads(model, manifest, record.context):
         data = await _read(effects, reading.shard)
         counts = data if reading.counter is None else reading.counter.add(data)
         ignored[reading.part] = ignored.get(reading.part, b"") + counts

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from dcnr.ids import PeerId, SessionId, Sha256, VNodeId
 from dcnr.model.graph import canonical_json
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
 from dcnr.protocol.session.checkpoint import StoredState
@@ -19,7 +19,7 @@ def tickets(
     effects: Effects,
     id: SessionId,
     record: Record,
-    written: Network,
+    written: Model,
     state: SessionState,
     peer: PeerId,
     states: Mapping[VNodeId, StoredState | None],

@@ -89,7 +89,7 @@ class TensorComparer:
                     tensors=tensors,
                     token=asked.token,
                     address=address,
-                    trimmed=self._host.network.trims_padding,
+                    trimmed=self._host.model.trims_padding,
                 )
             )
 

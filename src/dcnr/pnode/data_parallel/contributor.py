@@ -16,7 +16,7 @@ from dcnr.ids import Sha256
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.memory import contributor_bytes
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.packed_base import PackedBase
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.base_download import BaseDownload
@@ -45,7 +45,7 @@ from dcnr.protocol.session.record import Record
 
 
 @lru_cache(maxsize=1)
-def _network(record: bytes, definition: bytes) -> Network:
+def _network(record: bytes, definition: bytes) -> Model:
     """Returns a session's model. The analysis takes a tenth of a second, and a PNode that refuses a session is asked again and again."""
     return Record.from_bytes(record).computed(analyse(from_canonical_json(definition)))
 
@@ -80,12 +80,12 @@ class ContributorSession:
         """Parses a contributor's ticket. Raises ``DCNRError``, ``ValueError``, ``KeyError`` or ``TypeError`` if it cannot be used."""
         self.ticket = ticket
         self.record = Record.from_bytes(ticket.record)
-        self.network = _network(ticket.record, ticket.definition)
+        self.model = _network(ticket.record, ticket.definition)
         rows, delay = self.record.recipe.rows, self.record.recipe.delay
-        one, two = (contributor_bytes(self.network, rows=rows, threads=count, delay=delay) for count in (1, 2))
+        one, two = (contributor_bytes(self.model, rows=rows, threads=count, delay=delay) for count in (1, 2))
         self._bytes = one, two - one
         """Bytes of memory that the contributor needs: (with one thread, for each further thread)."""
-        self._packed = packed_base(self.network, ticket.frozen)
+        self._packed = packed_base(self.model, ticket.frozen)
         self._spare_bytes = spare_bytes
         self._threads = 1
         self._cut: GroupPartition | None = None
@@ -154,22 +154,22 @@ class ContributorSession:
     @cached_property
     def _whole_base(self) -> PackedBase | None:
         """The packed file of the whole base, unless a group holds that: its leader sends the weight files on."""
-        return trained_base(self.network, self.ticket.frozen) if self.cut is None else None
+        return trained_base(self.model, self.ticket.frozen) if self.cut is None else None
 
     def open_passes(self) -> int:
         """Returns the most forward passes on an int8 base that wait for their backward pass at once, and so may keep activations."""
-        if not self.network.int8_base:
+        if not self.model.int8_base:
             return 0
         return 1 if self.cut is None else 2 * self.cut.window  # The leader may have the first and the last segment.
 
     def spare_bytes(self) -> int:
-        return self._spare_bytes() if self.network.int8_base else 0
+        return self._spare_bytes() if self.model.int8_base else 0
 
     def fit(self, free_bytes: int) -> None:
         """Partitions the model over the group, or uses as many threads as fit in memory. With an int8 base, all compute one microbatch."""
         if self.process is None:
-            self._cut = self._processes.group.cut(self.network, self.record.recipe, free_bytes, updates=False)
-        if self.cut is None and not self.network.int8_base:
+            self._cut = self._processes.group.cut(self.model, self.record.recipe, free_bytes, updates=False)
+        if self.cut is None and not self.model.int8_base:
             more = (free_bytes - self.reserved_bytes) // max(self._bytes[1], 1)
             self._threads += min(max(more, 0), self._processes.threads - 1)
 
@@ -207,7 +207,7 @@ class ContributorSession:
                 self._steps.pop(each.step).end()
                 self._settle(step - self.record.recipe.delay - 1)  # After a rollback, `each` may be a later step.
         if step not in self._steps:
-            definition = self.network.definition
+            definition = self.model.definition
             new = LocalStep(
                 step, message.version, self, definition, self._identity, self.shard_exchange, self._flows, self._out
             )

@@ -9,7 +9,7 @@ from functools import partial
 from dcnr.base.sizes import mb
 from dcnr.model.group_partition import Capacity, VNodes, cut
 from dcnr.model.memory import contributor_bytes
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.pnode.data_parallel.tasks import Share
 from dcnr.protocol.machine import Member
@@ -38,24 +38,24 @@ class MachineGroup:
         self.members: tuple[Member, ...] = ()
         self._own = capabilities
 
-    def cut(self, network: Network, recipe: Recipe, free_bytes: int, *, updates: bool) -> GroupPartition | None:
+    def cut(self, model: Model, recipe: Recipe, free_bytes: int, *, updates: bool) -> GroupPartition | None:
         """Partitions a model over the group, with as many microbatches in flight as keep all threads busy, or as fit in memory.
 
         ``None`` = no group, or no fit. ``free_bytes`` is the leader's free memory. ``updates``: include the optimizer state.
         """
-        members = [each for each in self.members if (each.int8_base if network.int8_base else each.same_class)]
+        members = [each for each in self.members if (each.int8_base if model.int8_base else each.same_class)]
         if not members:
             return None
-        rooms = [_capacity(network, replace(self._own, memory_bytes=free_bytes))]
-        rooms += [_capacity(network, member) for member in members]
-        need = partial(_needed_bytes, network, recipe, updates)
-        lanes = len(rooms) if network.int8_base else sum(room.threads for room in rooms)
+        rooms = [_capacity(model, replace(self._own, memory_bytes=free_bytes))]
+        rooms += [_capacity(model, member) for member in members]
+        need = partial(_needed_bytes, model, recipe, updates)
+        lanes = len(rooms) if model.int8_base else sum(room.threads for room in rooms)
         # Each boundary between machines delays a microbatch, so allow one more in flight for each.
         window, most = 0, min(lanes + len(members), recipe.microbatches)
         while window < most:
             middle = (window + most + 1) // 2
-            window, most = (middle, most) if cut(network, rooms, partial(need, middle)) else (window, middle - 1)
-        parts = cut(network, rooms, partial(need, window), balanced=True) if window else None
+            window, most = (middle, most) if cut(model, rooms, partial(need, middle)) else (window, middle - 1)
+        parts = cut(model, rooms, partial(need, window), balanced=True) if window else None
         if parts is None:
             return None
         addresses = ("", *(member.address for member in members))
@@ -74,17 +74,17 @@ class MachineGroup:
         return f"its VNodes do not fit with the {mb(lent)} of the other machines of this group either"
 
 
-def _capacity(network: Network, machine: Capabilities | Member) -> Capacity:
-    """Returns a machine's resources, with the speed of the kernels that compute ``network``."""
-    gflops = (machine.kernel_gflops or machine.gflops) if network.int8_base else machine.gflops
+def _capacity(model: Model, machine: Capabilities | Member) -> Capacity:
+    """Returns a machine's resources, with the speed of the kernels that compute ``model``."""
+    gflops = (machine.kernel_gflops or machine.gflops) if model.int8_base else machine.gflops
     return Capacity(memory_bytes=machine.memory_bytes, threads=machine.threads, gflops=gflops)
 
 
-def _needed_bytes(network: Network, recipe: Recipe, updates: bool, window: int, vnodes: VNodes, threads: int) -> int:
+def _needed_bytes(model: Model, recipe: Recipe, updates: bool, window: int, vnodes: VNodes, threads: int) -> int:
     rows, delay = recipe.rows, recipe.delay
     total = contributor_bytes(
-        network, vnodes, rows=rows, threads=min(threads, window), window=window, delay=delay, updates=updates
+        model, vnodes, rows=rows, threads=min(threads, window), window=window, delay=delay, updates=updates
     )
     return total + (
-        hosted_bytes(network, recipe, vnodes, rows, window=1, training=True, data_parallel=True) if updates else 0
+        hosted_bytes(model, recipe, vnodes, rows, window=1, training=True, data_parallel=True) if updates else 0
     )

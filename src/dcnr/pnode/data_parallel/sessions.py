@@ -79,7 +79,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
             reason = "" if contributor.updates else away
             reason = reason or self.forbids(contributor.record.network, contributor.record.dataset)
             if not reason and not contributor.updates:
-                reason = self.reserve_disk(session, exchanged_bytes(trained_values(contributor.network)))
+                reason = self.reserve_disk(session, exchanged_bytes(trained_values(contributor.model)))
             if not reason and missing:
                 reason = f"it needs {mb(contributor.reserved_bytes)} of memory, and {mb(contributor.reserved_bytes - missing)} are free"
                 reason += f"; {self.processes.group.advice()}"
@@ -140,7 +140,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
             name=f"microbatches of session {contributor.ticket.session[:8]}",
             priority=Priority.CONTRIBUTOR,
             least_bytes=contributor.reserved_bytes,
-            headroom_bytes=self.limits.pnode_overhead_bytes if contributor.network.int8_base else 0,
+            headroom_bytes=self.limits.pnode_overhead_bytes if contributor.model.int8_base else 0,
         )
         return mapping(demand, contributor.packed)
 

@@ -97,14 +97,14 @@ class UpdaterHost(Host):
     def needed_bytes(self) -> int:
         # An updater also computes microbatches, because there may be no other contributor.
         rows, delay = self.tickets.rows, self.recipe.delay
-        return super().needed_bytes() + contributor_bytes(self.network, rows=rows, threads=1, delay=delay, updates=True)
+        return super().needed_bytes() + contributor_bytes(self.model, rows=rows, threads=1, delay=delay, updates=True)
 
     def open_passes(self) -> int:
         return 0  # Its contributor computes the microbatches.
 
     def fit(self, available_bytes: int) -> None:
         """Partitions the model over this PNode's group, if there is one and the model fits on it."""
-        self._cut = self.processes.group.cut(self.network, self.recipe, available_bytes, updates=True)
+        self._cut = self.processes.group.cut(self.model, self.recipe, available_bytes, updates=True)
         if self._cut is not None:
             self.reserved_bytes, self.packed = self._cut.own_bytes, None
             self.loading.whole_base = None  # The leader sends the weight files on.

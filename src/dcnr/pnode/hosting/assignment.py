@@ -9,7 +9,7 @@ from typing import Any
 
 from dcnr.base.limits import Limits
 from dcnr.ids import AUDIT, Incarnation, PeerId, SessionId, Sha256, VNodeId
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.recipe.rows import RowOrder
 from dcnr.pnode import tasks
@@ -28,7 +28,7 @@ class Assignment:
     """The segments and states that a ticket assigns to this PNode, with the queue of their jobs and the reports to the owner."""
 
     tickets: m.Tickets
-    network: Network
+    model: Model
     recipe: Recipe
     me: PeerId
     incarnation: Incarnation
@@ -61,19 +61,19 @@ class Assignment:
         self.neighbours = {n.peer: n for n in tickets.neighbours}
         self.neighbours[self.me] = m.Neighbour(peer=self.me, incarnation=self.incarnation, addresses=())
         placement = {place.vnode: str(place.peer) for place in tickets.placement}
-        self.all_segments = self.network.segments(placement, frozenset(placement) if self.serving else None)
+        self.all_segments = self.model.segments(placement, frozenset(placement) if self.serving else None)
         """All segments of the model, including those on other PNodes."""
         self.segments = {s.index: s for s in self.all_segments if s.host == self.me}
         self.enters = {edge: s for s in self.all_segments for edge in s.in_edges}
         self.leaves = {edge: s for s in self.all_segments for edge in s.out_edges}
         refs = {ref.vnode: ref for ref in tickets.states}
         needed = [v for s in self.segments.values() for v in s.states]
-        if missing := sorted({v for v in needed if v not in refs or (v in self.network.frozen and not refs[v].sha256)}):
+        if missing := sorted({v for v in needed if v not in refs or (v in self.model.frozen and not refs[v].sha256)}):
             raise ValueError(f"the ticket has no state for {', '.join(missing)}")
         self.states = {
             v: HostedState(
                 ref=refs[v],
-                updates=bool(self.network.uses(v)) and not self.serving,
+                updates=bool(self.model.uses(v)) and not self.serving,
                 version=tickets.base_step,
                 segments=frozenset(s.index for s in self.segments.values() if v in s.states),
             )
@@ -112,8 +112,8 @@ class Assignment:
 
     def expected(self, edge: int, digest: Sha256 | None = None) -> TensorRef:
         """Returns the shape and dtype of the tensors on an edge, as a reference without a handle."""
-        ends = self.network.definition.edges[edge]
-        spec = self.network.vnodes[ends.source].outputs[ends.source_slot]
+        ends = self.model.definition.edges[edge]
+        spec = self.model.vnodes[ends.source].outputs[ends.source_slot]
         return TensorRef(handle=Handle(0), shape=(self.tickets.rows, *spec.shape), dtype=spec.dtype, digest=digest)
 
     # --- the owner ------------------------------------------------------------------------------------------

@@ -36,7 +36,7 @@ class Host(Assignment):
         super().__post_init__()
         self.accepted = self.fence_written = self.dropped = False
         self.reserved_bytes = self.headroom_bytes = self.tasks_done = self.last_turn = 0
-        self.packed = packed_base(self.network, (state.ref for state in self.states.values()))
+        self.packed = packed_base(self.model, (state.ref for state in self.states.values()))
         """The file of packed weights that ``reserved_bytes`` includes."""
         self.receipts = Receipts(self, self.sign if self.tickets.receipts else None)
         self.outbox = Outbox(self)
@@ -46,7 +46,7 @@ class Host(Assignment):
         tickets = self.tickets
         vnodes = [place.vnode for place in tickets.placement if place.peer == self.me]
         return hosted_bytes(
-            self.network,
+            self.model,
             self.recipe,
             vnodes,
             tickets.rows,
@@ -57,14 +57,14 @@ class Host(Assignment):
 
     def open_passes(self) -> int:
         """Returns the most forward passes on an int8 base that wait for their backward pass at once, and so may keep activations."""
-        return self.tickets.window * len(self.segments) if self.network.int8_base and not self.serving else 0
+        return self.tickets.window * len(self.segments) if self.model.int8_base and not self.serving else 0
 
     def evaluation_bytes(self) -> int:
         """Estimates the further memory that an evaluation of this host's VNodes would take, if they train on a mapped int8 base."""
         if self.packed is None or self.temporary:
             return 0
         vnodes = [place.vnode for place in self.tickets.placement if place.peer == self.me]
-        return evaluation_bytes(self.network, self.recipe, vnodes)
+        return evaluation_bytes(self.model, self.recipe, vnodes)
 
     def disk_bytes(self) -> int:
         """Estimates the most that the host writes to the home: the states of a checkpoint, of a peer snapshot and of their successors, and
@@ -73,9 +73,9 @@ class Host(Assignment):
             return 0
         tickets = self.tickets
         vnodes = [place.vnode for place in tickets.placement if place.peer == self.me]
-        states = stored_state_bytes(self.network, self.recipe, vnodes)
+        states = stored_state_bytes(self.model, self.recipe, vnodes)
         if tickets.contributed:
-            return _STATE_COPIES * states + exchanged_bytes(trained_values(self.network))
+            return _STATE_COPIES * states + exchanged_bytes(trained_values(self.model))
         retained = self.limits.retained_bytes if self.receipts.wanted else 0
         return _STATE_COPIES * states + retained
 

@@ -38,7 +38,7 @@ class StateLoader:
         """The VNodes whose downloads wait until another state is loaded."""
         self._unread: set[VNodeId] = set()
         self._sources: dict[VNodeId, Handle] = {}
-        self._mapped = [vnode for vnode in host.states if host.network.int8_base and vnode in host.network.frozen]
+        self._mapped = [vnode for vnode in host.states if host.model.int8_base and vnode in host.model.frozen]
         """The frozen VNodes of an int8 base. Their objects are never read whole: they are packed together, from the weight cache."""
         self._files: dict[VNodeId, str] = {}
         self._local = 0
@@ -47,7 +47,7 @@ class StateLoader:
     @cached_property
     def whole_base(self) -> PackedBase | None:
         """The packed file of the whole int8 base, if this PNode holds all of it."""
-        return trained_base(self._host.network, (state.ref for state in self._host.states.values()))
+        return trained_base(self._host.model, (state.ref for state in self._host.states.values()))
 
     def begin(self) -> None:
         """Starts loading all states. Idempotent."""
@@ -55,7 +55,7 @@ class StateLoader:
             return
         self._begun = True
         host = self._host
-        in_turn = host.serving and host.network.int8_base and has_large_adapter(host.network)
+        in_turn = host.serving and host.model.int8_base and has_large_adapter(host.model)
         for vnode, state in host.states.items():
             if not state.ref.sha256:
                 host.flows.start(self._create(vnode, None))
@@ -71,9 +71,7 @@ class StateLoader:
         download = host.ids.next()
         self._downloads[download] = vnode
         mapped = vnode in self._mapped
-        of_release = (
-            host.from_release and not ref.holder and (not host.tickets.base_step or not host.network.uses(vnode))
-        )
+        of_release = host.from_release and not ref.holder and (not host.tickets.base_step or not host.model.uses(vnode))
         effect = (Obtain if mapped else self._download_effect)(
             id=download,
             peer=ref.holder[0].peer if ref.holder else host.owner,
@@ -126,14 +124,14 @@ class StateLoader:
 
     async def _create(self, vnode: VNodeId, source: Handle | None, files: Files = ()) -> None:
         host, state = self._host, self._host.states[vnode]
-        base_step, constant, frozen = host.tickets.base_step, not host.network.uses(vnode), vnode in host.network.frozen
+        base_step, constant, frozen = host.tickets.base_step, not host.model.uses(vnode), vnode in host.model.frozen
         result: tasks.Loaded = await host.compute(
             CONTROL,
             base_step,
             0,
             vnode,
             lambda: tasks.Load(
-                network=host.network,
+                model=host.model,
                 recipe=host.recipe,
                 vnode=vnode,
                 source=source,

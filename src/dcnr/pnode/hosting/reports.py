@@ -8,7 +8,7 @@ from typing import Protocol
 
 from dcnr.base.limits import Limits
 from dcnr.ids import Instance, PeerId, SessionId
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.protocol import messages as m
 from dcnr.protocol.machine import Effect, Send
@@ -17,16 +17,16 @@ _BATCHED = (m.Loss, m.Done, m.StepSummaries, m.Updated)
 """The report types that a ``ReportBatch`` can contain."""
 
 
-def begins_with_updates(network: Network, segments: Sequence[Segment], recipe: Recipe, limits: Limits) -> bool:
+def begins_with_updates(model: Model, segments: Sequence[Segment], recipe: Recipe, limits: Limits) -> bool:
     """Whether a step can compute nothing before the previous step's clipping factor is known.
 
     That holds if all first segments have trained weights, and the batch is small enough for PNodes to prefetch it.
     """
-    example_bytes = sum(column.bytes for column in network.column_specs().values())
+    example_bytes = sum(column.bytes for column in model.column_specs().values())
     return (
         recipe.clips_network
         and recipe.batch_size * example_bytes <= limits.rows_ahead_bytes
-        and all(any(map(network.uses, segment.states)) for segment in segments if not segment.in_edges)
+        and all(any(map(model.uses, segment.states)) for segment in segments if not segment.in_edges)
     )
 
 

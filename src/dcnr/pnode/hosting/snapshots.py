@@ -103,7 +103,7 @@ class SnapshotWriter:
                 return f"the snapshot of step {other.step} is not stored yet"
         # States that never change are in the store or follow from the seed, so another PNode need not keep them. For frozen
         # ones, a checkpoint names the objects of their release.
-        waiting = {v for v, s in states.items() if holder is None or s.updates} - self._host.network.frozen
+        waiting = {v for v, s in states.items() if holder is None or s.updates} - self._host.model.frozen
         if not waiting:
             return ""
         self._plans[step] = _PlannedSnapshot(step=step, token=message.token, waiting=waiting, holder=holder)
@@ -240,7 +240,7 @@ class SnapshotWriter:
         now, size = 0, 0
         if not self._copying:
             for vnode in vnodes:
-                size += self._host.network.vnodes[vnode].parameter_bytes
+                size += self._host.model.vnodes[vnode].parameter_bytes
                 if now and size > self._host.limits.copies_bytes:
                     break
                 now += 1

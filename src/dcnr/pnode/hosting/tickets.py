@@ -14,7 +14,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.memory_budget import Budget, Demand, Priority
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.columns import Pairs
 from dcnr.model.rewrite import for_serving
 from dcnr.pnode.authority import Authority
@@ -84,7 +84,7 @@ class Hosts(dict[SessionId, Host]):
         self._links = links
         self._fence = fence
         self._authority = authority
-        self._networks: dict[tuple[NetworkId, tuple[str, ...], Pairs], Network] = {}
+        self._networks: dict[tuple[NetworkId, tuple[str, ...], Pairs], Model] = {}
         self._replicas_held: dict[SessionId, Epoch] = {}
         """Sessions for which this PNode is a replica holder, each with the epoch of the owner that requested it."""
         self._former: dict[SessionId, SnapshotWriter] = {}
@@ -130,7 +130,7 @@ class Hosts(dict[SessionId, Host]):
             least_bytes=host.reserved_bytes,
             pinned=priority is Priority.TRAINING or host.dropped,
         )
-        if host.network.int8_base:
+        if host.model.int8_base:
             # Training has the room for its evaluations from the start, so that they shrink no cache.
             headroom_bytes = self._limits.pnode_overhead_bytes + host.headroom_bytes
             demand = replace(demand, headroom_bytes=headroom_bytes, in_headroom=host.serving)
@@ -229,16 +229,16 @@ class Hosts(dict[SessionId, Host]):
         record = Record.from_bytes(tickets.record)
         if reason := self._authority.forbids(tickets.network, record.dataset):
             raise Refused(reason)
-        network = self._network(tickets, record)
-        if network.int8_base and self._processes.int8_failure:
+        model = self._network(tickets, record)
+        if model.int8_base and self._processes.int8_failure:
             raise Refused(self._processes.int8_failure)
-        if lacks_torch(network, self._capabilities):  # Only older orchestrators ask.
+        if lacks_torch(model, self._capabilities):  # Only older orchestrators ask.
             raise Refused(NO_TORCH)
         # The only place where the PNode chooses between data-parallel and pipeline-parallel training.
         kind = partial(UpdaterHost, processes=self._processes) if tickets.contributed else PipelineHost
         host: Host = kind(
             tickets=tickets,
-            network=network,
+            model=model,
             spare_bytes=self.memory.activation_bytes,
             recipe=record.recipe,
             me=self._peer,
@@ -247,7 +247,7 @@ class Hosts(dict[SessionId, Host]):
             limits=self._limits,
             out=self._out,
             sign=self._sign,
-            numeric_class=INT8_CLASS if network.int8_base else self._capabilities.numeric_class,
+            numeric_class=INT8_CLASS if model.int8_base else self._capabilities.numeric_class,
             order=None if tickets.serving else record.order,
             from_release=bool(release_in(record.init)),
             flows=Flows(beside=self._flows),
@@ -255,7 +255,7 @@ class Hosts(dict[SessionId, Host]):
         host.reserved_bytes, host.headroom_bytes = host.needed_bytes(), host.evaluation_bytes()
         return host
 
-    def _network(self, tickets: m.Tickets, record: Record) -> Network:
+    def _network(self, tickets: m.Tickets, record: Record) -> Model:
         """Returns the analyzed model of a ticket. Models are cached while they are hosted."""
         # Requested outputs need the inference form of the model; without outputs, losses are computed as in training.
         outputs = tickets.serving and tickets.results
@@ -266,10 +266,10 @@ class Hosts(dict[SessionId, Host]):
         written = analyse(from_canonical_json(tickets.definition))
         if written.id != tickets.network:
             raise ValueError("the definition does not match the model's id")
-        network = record.computed(written, rewrites)
-        self._networks = {n: v for n, v in self._networks.items() if any(h.network is v for h in self.values())}
-        self._networks[form] = network
-        return network
+        model = record.computed(written, rewrites)
+        self._networks = {n: v for n, v in self._networks.items() if any(h.model is v for h in self.values())}
+        self._networks[form] = model
+        return model
 
     def _take_memory(self, host: Host) -> int:
         """Gets a new host its memory, for which less important work yields. Returns the bytes that are missing; 0 = it has got them."""
@@ -471,7 +471,7 @@ class Hosts(dict[SessionId, Host]):
 
 def _frees_memory_for(dropped: Host) -> SessionId:
     """The session whose next host waits for a dropped host's memory. The evaluation of a LoRA session yields to its training."""
-    return dropped.stored_in if dropped.serving and dropped.network.frozen else dropped.session
+    return dropped.stored_in if dropped.serving and dropped.model.frozen else dropped.session
 
 
 def _is_name(session: SessionId) -> bool:

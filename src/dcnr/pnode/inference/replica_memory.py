@@ -12,7 +12,7 @@ from dcnr.model.gpu_memory import gpu_memory
 from dcnr.model.inference_memory import max_context
 from dcnr.model.inference_memory import memory as memory_needs
 from dcnr.model.memory_budget import NO_CACHES, Budget, Caches, Demand, Priority
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.positions import declared_length
 from dcnr.model.shared_base import base_id
 from dcnr.pnode.hosting.tickets import Hosts
@@ -48,7 +48,7 @@ class ReplicaMemory:
         """The last time at which this PNode had training work, or admitted a replica."""
 
     def reservation(
-        self, message: m.ServeModel, network: Network, trained: Network, own: tuple[VNodeId, ...] | None
+        self, message: m.ServeModel, model: Model, trained: Model, own: tuple[VNodeId, ...] | None
     ) -> Reservation:
         """Returns the reservation of the process that has the replica's base, or a new and empty one for its VNodes ``own``."""
         states = {ref.vnode: ref.sha256 for ref in message.states if ref.vnode not in trained.adapter_vnodes}
@@ -56,26 +56,24 @@ class ReplicaMemory:
         base = "" if message.parts or message.audits else mapped_base
         if base and (shared := next((other for other in self._reservations().values() if other.base == base), None)):
             return shared
-        longest = min(message.context or declared_length(network.definition), max_context(network))
-        needs, packed = memory_needs(network, message.precision, self._limits, own, message.positions, longest), None
+        longest = min(message.context or declared_length(model.definition), max_context(model))
+        needs, packed = memory_needs(model, message.precision, self._limits, own, message.positions, longest), None
         if mapped_base:
             size_bytes = needs.fixed - self._limits.serving_overhead_bytes
-            packed = PackedFile(
-                network=network.id, objects=frozenset(states.values()), stage=own, size_bytes=size_bytes
-            )
+            packed = PackedFile(network=model.id, objects=frozenset(states.values()), stage=own, size_bytes=size_bytes)
         if message.audits:
-            return self._auditor_reservation(message, network, packed)
+            return self._auditor_reservation(message, model, packed)
         reservation = Reservation(needs=needs, message=message, base=base, packed=packed)
         if self._gpu is not None and not message.parts:
-            reservation.gpu_needs = gpu_memory(network, message.precision, self._limits)
-            reservation.block_bytes = Blocks(network, message.precision).block_bytes
+            reservation.gpu_needs = gpu_memory(model, message.precision, self._limits)
+            reservation.block_bytes = Blocks(model, message.precision).block_bytes
         return reservation
 
-    def _auditor_reservation(self, message: m.ServeModel, network: Network, packed: PackedFile | None) -> Reservation:
+    def _auditor_reservation(self, message: m.ServeModel, model: Model, packed: PackedFile | None) -> Reservation:
         """An auditor holds one block of the ``packed`` weights at a time. If other work has mapped them, it downloads none."""
         largest = max((state.size_bytes for state in message.states), default=0)
-        needs = auditor_memory(network, message.precision, self._limits, object_bytes=largest)
-        beside = auditor_memory(network, message.precision, self._limits, mapped=True)
+        needs = auditor_memory(model, message.precision, self._limits, object_bytes=largest)
+        beside = auditor_memory(model, message.precision, self._limits, mapped=True)
         if self._is_mapped(packed):
             needs = replace(beside, fixed=needs.fixed)
         block = packed and replace(packed, size_bytes=needs.fixed - beside.fixed)

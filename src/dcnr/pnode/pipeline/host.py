@@ -61,7 +61,7 @@ class PipelineHost(Host):
 
     def duplicate_frame(self, peer: PeerId, frame: m.TensorFrame) -> None:
         if self.scheduler.diverges(frame):
-            edge = self.network.definition.edges[frame.edge]
+            edge = self.model.definition.edges[frame.edge]
             why = f"{peer} sent different bytes for edge {frame.edge} ({edge.source} to {edge.target}) the second time"
             self.fail(edge.source, frame.step, frame.microbatch, "divergence", why)
 

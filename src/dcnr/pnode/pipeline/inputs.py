@@ -73,7 +73,7 @@ class InputFetcher:
             if size != len(tensor.data) or min(tensor.shape, default=0) < 1:
                 found = f"{tensor.dtype} {list(tensor.shape)} in {len(tensor.data)} bytes"
                 return f"{tensor.column!r}: found {found}, expected a tensor that fills them"
-        definition = host.network.definition
+        definition = host.model.definition
         needed = {
             entry.name if message.inline else entry.column
             for segment in host.segments.values()
@@ -108,7 +108,7 @@ class InputFetcher:
                 tensors=tuple(host.expected(tensor.edge, tensor.sha256) for tensor in message.tensors),
                 token=message.token,
                 address=",".join(message.addresses),
-                trimmed=host.network.trims_padding,
+                trimmed=host.model.trims_padding,
             )
         )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from dcnr.ids import VNodeId
-from dcnr.model.network import Segment
+from dcnr.model.model import Segment
 from dcnr.pnode import tasks
 from dcnr.pnode.audit.anomalies import AnomalyDetector
 from dcnr.pnode.audit.receipts import Receipts
@@ -66,7 +66,7 @@ class OptimizerStep:
             step,
             host.recipe.microbatches,
             vnodes[0],
-            lambda: tasks.Summarize(network=host.network, states=host.handles(vnodes), step=step),
+            lambda: tasks.Summarize(model=host.model, states=host.handles(vnodes), step=step),
         )
         self._summarised.setdefault(step, set()).update(vnodes)
         self._receipts.summarized(step, result.summaries)
@@ -96,7 +96,7 @@ class OptimizerStep:
             host.recipe.microbatches,
             vnodes[0],
             lambda: tasks.Update(
-                network=host.network,
+                model=host.model,
                 recipe=host.recipe,
                 states=host.handles(vnodes),
                 step=step,

@@ -147,7 +147,7 @@ class Outbox:
             self._host.out.append(Release(handles=(handle,)))
 
     def _fail(self, ack: m.FrameAck, cause: str, reason: str) -> None:
-        edge = self._host.network.definition.edges[max(ack.edge, 0)]
+        edge = self._host.model.definition.edges[max(ack.edge, 0)]
         self._host.fail(edge.source, ack.step, ack.microbatch, cause, reason)
 
     def send_again(self, now: Instant) -> Instant | None:

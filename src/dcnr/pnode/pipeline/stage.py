@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from dcnr.ids import PeerId
-from dcnr.model.network import Segment
+from dcnr.model.model import Segment
 from dcnr.pnode import tasks
 from dcnr.pnode.audit.anomalies import AnomalyDetector
 from dcnr.pnode.audit.evidence import EvidenceUploader
@@ -82,7 +82,7 @@ class StageScheduler:
         self._next_backward: dict[int, tuple[int, int]] = {}
         self._seen: dict[FrameKey, str | None] = {}
         self._begins_with_updates = host.tickets.batched and begins_with_updates(
-            host.network, host.all_segments, host.recipe, host.limits
+            host.model, host.all_segments, host.recipe, host.limits
         )
 
     def too_many(self, step: int, microbatch: int) -> str:
@@ -130,13 +130,13 @@ class StageScheduler:
             return FrameStatus.REFUSED, f"no microbatch {frame.microbatch} of step {frame.step} in this session"
         spec, shape = host.expected(frame.edge), frame.tensor.shape
         # In training only the sequence may be shorter: receipts hash a tensor's bytes, from which auditors must be able to tell its shape.
-        free = range(len(shape)) if host.serving else (1,) if host.network.trims_padding else ()
+        free = range(len(shape)) if host.serving else (1,) if host.model.trims_padding else ()
         fits = len(shape) == len(spec.shape) and all(
             0 < size <= most if axis in free else size == most
             for axis, (size, most) in enumerate(zip(shape, spec.shape, strict=True))
         )
         if not fits or frame.tensor.dtype != spec.dtype:
-            edge = host.network.definition.edges[frame.edge]
+            edge = host.model.definition.edges[frame.edge]
             return (
                 FrameStatus.REFUSED,
                 f"edge {frame.edge} ({edge.source} to {edge.target}): found {frame.tensor.dtype} {list(shape)}, "
@@ -235,7 +235,7 @@ class StageScheduler:
         self, step: int, microbatch: int, work: InFlightMicrobatch, segment: Segment, part: SegmentPass
     ) -> None:
         part.forward_queued = True
-        host, definition = self._host, self._host.network.definition
+        host, definition = self._host, self._host.model.definition
         inputs = [part.inputs[edge] for edge in segment.in_edges]
         valid: tuple[int, ...] = ()
         if segment.by_reference:
@@ -258,7 +258,7 @@ class StageScheduler:
             microbatch,
             segment.vnodes[0],
             lambda: tasks.Forward(
-                network=host.network,
+                model=host.model,
                 recipe=host.recipe,
                 segment=segment,
                 states=host.handles(segment.states),
@@ -271,7 +271,7 @@ class StageScheduler:
                 results=tuple(r for _, r in outputs),
                 top_k=host.tickets.top_k,
                 measured=tuple(part.inputs[edge] for edge, _ in watched),
-                spare_bytes=host.spare_bytes() if host.network.int8_base else 0,
+                spare_bytes=host.spare_bytes() if host.model.int8_base else 0,
             ),
         )
         self._anomalies.measured(step, watched, result.measures)
@@ -324,7 +324,7 @@ class StageScheduler:
             microbatch,
             segment.vnodes[0],
             lambda: tasks.Backward(
-                network=host.network,
+                model=host.model,
                 segment=segment,
                 saved=part.take_saved(),
                 states=host.handles(segment.states),

@@ -28,7 +28,7 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, from_canonical_json
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 from dcnr.model.rewrite import rewritten
 from dcnr.pnode.process.int8_training import chosen_engines
 from dcnr.pnode.workers.data_parallel.parcels import packed, unpacked
@@ -91,10 +91,10 @@ class KernelProcess:
             self._child, self._pid = weakref.ref(child), process.pid
         return child
 
-    def program(self, network: Network, segment: Segment) -> _Program:
-        return _Program(self, network, segment)
+    def program(self, model: Model, segment: Segment) -> _Program:
+        return _Program(self, model, segment)
 
-    def packed(self, network: Network, vnode: VNodeId, source: bytes | None, seed: int) -> object:
+    def packed(self, model: Model, vnode: VNodeId, source: bytes | None, seed: int) -> object:
         raise ComputeError(f"the frozen weights of VNode {vnode} are not in the weight cache", vnode)
 
     def held(self, weights: Mapping[str, Tensor]) -> _Remote:
@@ -102,11 +102,11 @@ class KernelProcess:
         adapter.child.call("hold", adapter.number, dict(weights))
         return adapter
 
-    def mapped(self, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> _Remote:
-        child, key = self.running(), (network.id, network.rewrites, frozenset(files.items()))
+    def mapped(self, model: Model, files: Mapping[VNodeId, str], most_bytes: float) -> _Remote:
+        child, key = self.running(), (model.id, model.rewrites, frozenset(files.items()))
         if (base := child.bases.get(key)) is None:
             base = _Remote(child)
-            child.call("map", base.number, *_described(network), dict(files), most_bytes)
+            child.call("map", base.number, *_described(model), dict(files), most_bytes)
             child.bases[key] = base
         return base
 
@@ -116,7 +116,7 @@ class _Program:
     """A :class:`dcnr.compute.training.program.Program` in the kernel process. Its passes cannot be aborted."""
 
     engine: KernelProcess
-    network: Network
+    model: Model
     segment: Segment
 
     def forward(self, *, parameters: Parameters, inputs: Sequence[Tensor], **options: Any) -> SegmentOutputs:
@@ -127,7 +127,7 @@ class _Program:
             raise ComputeError("the process of the kernels has ended while it loaded the weights")
         if self not in child.programs:
             number = next(child.numbers)
-            child.call("compile", number, *_described(self.network), asdict(self.segment))
+            child.call("compile", number, *_described(self.model), asdict(self.segment))
             child.programs[self] = number
         adapters = {vnode: dict(each.weights) for vnode, each in parameters.items() if vnode not in bases}
         numbers, saved = {vnode: base.number for vnode, base in bases.items()}, _Remote(child)
@@ -149,12 +149,12 @@ class _Program:
         return tuple(input_grads)
 
 
-def _described(network: Network) -> tuple[bytes, tuple[str, ...]]:
-    assert network.written is not None
-    return canonical_json(network.written), network.rewrites
+def _described(model: Model) -> tuple[bytes, tuple[str, ...]]:
+    assert model.written is not None
+    return canonical_json(model.written), model.rewrites
 
 
-def _rebuilt(definition: bytes, rewrites: Sequence[str]) -> Network:
+def _rebuilt(definition: bytes, rewrites: Sequence[str]) -> Model:
     return rewritten(analyse(from_canonical_json(definition)), rewrites)
 
 

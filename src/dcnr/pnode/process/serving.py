@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from dcnr.compute.inference.compiler import Backend
     from dcnr.compute.inference.constraints.matcher import Vocabulary
     from dcnr.compute.inference.model_runner import ModelRunner
-    from dcnr.model.network import Network
+    from dcnr.model.model import Model
     from dcnr.pnode.workers.serving.loop import Codec
     from dcnr.pnode.workers.serving.stage import Stage
 
@@ -108,7 +108,7 @@ def _stage_of(runner: ModelRunner, settings: dict[str, Any]) -> Stage:
     return SigningStage(runner, pipeline, key, verify)
 
 
-def serving_backend(written: Network, precision: str, most: int) -> Backend:
+def serving_backend(written: Model, precision: str, most: int) -> Backend:
     """The backend of a replica with at most ``most`` threads. Torch gets one of a few usual counts, because its bits depend on it."""
     from dcnr.compute.inference.model_runner import threads_for
     from dcnr.compute.inference.serving_class import backend_for

@@ -20,7 +20,7 @@ from dcnr.compute.training.program import Parameters, Program
 from dcnr.compute.training.state import VNodeState
 from dcnr.compute.training.tensors import Tensor, dtype_name, to_array, view
 from dcnr.ids import NetworkId, Sha256, VNodeId
-from dcnr.model.network import Network, Segment
+from dcnr.model.model import Model, Segment
 from dcnr.model.recipe.recipe import grad_scale
 from dcnr.pnode import tasks as t
 from dcnr.pnode.workers.deviation import deviation
@@ -88,15 +88,15 @@ class TorchExecutor:
 
     def _load(self, task: t.Load) -> t.Loaded:
         self._loaded = True
-        network, recipe, vnode = task.network, task.recipe, task.vnode
+        model, recipe, vnode = task.model, task.recipe, task.vnode
         if task.files:
-            packed = self._engines().mapped(network, dict(task.files), self._disk_bytes())
-            state = VNodeState(network, recipe, vnode, {}, packed)
+            packed = self._engines().mapped(model, dict(task.files), self._disk_bytes())
+            state = VNodeState(model, recipe, vnode, {}, packed)
         else:
             source = None if task.source is None else self._table.get(task.source)
-            state = load_state(network, recipe, vnode, source, self._engines, begin=task.begin, training=task.training)
-            if network.int8_base and state.parameters and not task.training:
-                state = VNodeState(network, recipe, vnode, {}, self._engines().held(state.parameters))
+            state = load_state(model, recipe, vnode, source, self._engines, begin=task.begin, training=task.training)
+            if model.int8_base and state.parameters and not task.training:
+                state = VNodeState(model, recipe, vnode, {}, self._engines().held(state.parameters))
         return t.Loaded(state=self._table.put(state), sha256=state.sha256() if task.hashes else Sha256(""))
 
     def _forward(self, task: t.Forward) -> t.ForwardDone:
@@ -108,7 +108,7 @@ class TorchExecutor:
         measures = tuple(
             TensorMeasure(norm=_norm(tensor), direction=_direction(tensor)) for tensor in self._tensors(task.measured)
         )
-        done = self._program(task.network, task.segment).forward(
+        done = self._program(task.model, task.segment).forward(
             parameters=self._parameters(task.states, training=task.training),
             inputs=self._tensors(task.inputs),
             valid_targets=task.valid_targets,
@@ -138,7 +138,7 @@ class TorchExecutor:
         saved = self._table.get(task.saved)
         weights = {vnode: state.gradients(task.step) for vnode, state in self._states(task.states)}
         try:
-            grads = self._program(task.network, task.segment).backward(
+            grads = self._program(task.model, task.segment).backward(
                 saved, self._tensors(task.grads), weights=weights, microbatch=task.microbatch
             )
         finally:
@@ -199,13 +199,13 @@ class TorchExecutor:
             copies=tuple((vnode, self._table.put(state.state_object())) for vnode, state in self._states(task.states))
         )
 
-    def _program(self, network: Network, segment: Segment) -> Program:
-        key = (network.id, network.rewrites, segment)
+    def _program(self, model: Model, segment: Segment) -> Program:
+        key = (model.id, model.rewrites, segment)
         program = self._programs.get(key)
         if program is None:
             if len(self._programs) >= PROGRAMS_MOST:
                 del self._programs[next(iter(self._programs))]
-            program = self._programs[key] = program_of(network, segment, self._engines)
+            program = self._programs[key] = program_of(model, segment, self._engines)
         return program
 
     def _states(self, states: t.States) -> list[tuple[VNodeId, VNodeState]]:

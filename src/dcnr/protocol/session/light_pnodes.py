@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dcnr.ids import shared as shared
 from dcnr.model.int8_base import INT8_CLASS
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.protocol.messages.registration import Capabilities
 
 
@@ -13,6 +13,6 @@ def is_light(offered: Capabilities) -> bool:
     return offered.numeric_class == INT8_CLASS
 
 
-def lacks_torch(network: Network, offered: Capabilities) -> bool:
-    """Whether a PNode cannot train, evaluate or audit ``network``, because that needs torch."""
-    return is_light(offered) and not network.int8_base
+def lacks_torch(model: Model, offered: Capabilities) -> bool:
+    """Whether a PNode cannot train, evaluate or audit ``model``, because that needs torch."""
+    return is_light(offered) and not model.int8_base

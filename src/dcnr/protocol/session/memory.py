@@ -5,12 +5,12 @@ from collections.abc import Collection, Iterable
 from dcnr.ids import VNodeId
 from dcnr.model.int8_memory import SECOND_WORKER_BYTES, packed_bytes
 from dcnr.model.memory import memory, state_bytes
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import Recipe
 
 
 def hosted_bytes(
-    network: Network,
+    model: Model,
     recipe: Recipe,
     vnodes: Iterable[VNodeId],
     rows: int,
@@ -20,7 +20,7 @@ def hosted_bytes(
 ) -> int:
     """Estimates the memory for hosting ``vnodes``, with ``window`` microbatches of ``rows`` examples in flight."""
     return memory(
-        network,
+        model,
         vnodes,
         rows=rows,
         window=window,
@@ -35,10 +35,10 @@ def hosted_bytes(
     ).total
 
 
-def stored_state_bytes(network: Network, recipe: Recipe, vnodes: Iterable[VNodeId]) -> int:
+def stored_state_bytes(model: Model, recipe: Recipe, vnodes: Iterable[VNodeId]) -> int:
     """Estimates the size of the state objects of ``vnodes``."""
     return state_bytes(
-        network,
+        model,
         vnodes,
         optimizer=recipe.optimizer.kind,
         momentum=recipe.optimizer.momentum,
@@ -47,7 +47,7 @@ def stored_state_bytes(network: Network, recipe: Recipe, vnodes: Iterable[VNodeI
     )
 
 
-def evaluation_bytes(network: Network, recipe: Recipe, vnodes: Collection[VNodeId]) -> int:
+def evaluation_bytes(model: Model, recipe: Recipe, vnodes: Collection[VNodeId]) -> int:
     """Estimates the memory that an evaluation of ``vnodes`` takes beside their training, which has mapped their int8 base."""
-    whole_bytes = hosted_bytes(network, recipe, vnodes, recipe.rows, 1, training=False)
-    return whole_bytes - packed_bytes(network, vnodes) + SECOND_WORKER_BYTES
+    whole_bytes = hosted_bytes(model, recipe, vnodes, recipe.rows, 1, training=False)
+    return whole_bytes - packed_bytes(model, vnodes) + SECOND_WORKER_BYTES

@@ -11,7 +11,7 @@ from dcnr.base.json_documents import field_values
 from dcnr.errors import ProtocolError, UsageError
 from dcnr.ids import DatasetId, NetworkId, SessionId, Sha256, sha256_of
 from dcnr.model.graph import json_bytes
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.columns import reading
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.recipe.rows import RowOrder, microbatch_rows
@@ -73,9 +73,9 @@ class Record:
         """The session id: 32 hex digits of a sha256 of all fields but the time, so that creation is idempotent across orchestrators."""
         return SessionId(sha256_of(replace(self, created_unix_s=0.0).to_bytes())[:32])
 
-    def computed(self, network: Network, rewrites: Collection[str] | None = None) -> Network:
+    def computed(self, model: Model, rewrites: Collection[str] | None = None) -> Model:
         """Returns the model as this session computes it: with its columns, and after its rewrites, or only after ``rewrites``."""
-        return reading(rewritten(network, self.rewrites if rewrites is None else rewrites), self.recipe.columns)
+        return reading(rewritten(model, self.rewrites if rewrites is None else rewrites), self.recipe.columns)
 
     @property
     def order(self) -> RowOrder:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 
 SHARDS_MOST: Final = 32
 """Maximum number of shards of one gradient sum, one update, or the complete weights."""
@@ -18,9 +18,9 @@ _DOUBLING_BITS: Final = 0.7
 constants are fitted to the entropy coder's sizes over the runs of ``dcnr bench convergence``. LoRA's sums are about half a bit smaller."""
 
 
-def trained_values(network: Network) -> int:
+def trained_values(model: Model) -> int:
     """Number of values in a gradient sum or a weight update: the elements of all parameters that are trained."""
-    trained = (info for vnode, info in network.vnodes.items() if info.trainable and network.uses(vnode))
+    trained = (info for vnode, info in model.vnodes.items() if info.trainable and model.uses(vnode))
     return sum(spec.elements for info in trained for spec in info.parameters)
 
 

@@ -13,7 +13,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.audit_memory import least_auditor_bytes
 from dcnr.model.inference_memory import memory
 from dcnr.model.lora import INT8, LoRA
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.shared_base import adapter_bytes
@@ -66,7 +66,7 @@ class Plan:
     recipes: tuple[Recipe, ...]
     step_s: float
     faults: int
-    base: Network = field(default=BASE, repr=False)
+    base: Model = field(default=BASE, repr=False)
     """The model of ``current`` and the candidate."""
     adapter: LoRA = _ADAPTER
     context: int = CONTEXT
@@ -76,7 +76,7 @@ class Plan:
     """The number of replicas of ``current`` that a client demands."""
 
 
-def model_of(recipe: Recipe, base: Network = BASE) -> Network:
+def model_of(recipe: Recipe, base: Model = BASE) -> Model:
     return base if recipe.lora else SMALL
 
 

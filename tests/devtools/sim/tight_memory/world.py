@@ -14,7 +14,7 @@ from dcnr.devtools.sim.run import _memoized, capabilities_of, columns, dataset
 from dcnr.devtools.sim.stages import VOCABULARY
 from dcnr.devtools.sim.world import World
 from dcnr.model.graph import canonical_json, json_bytes
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import manifest_key, public_key
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.placement.search import solve
@@ -116,7 +116,7 @@ class TightWorld(World):
         promotion = {"do": "promote", "release": bases[0].id, "model": bases[0].network_name}
         self.store.objects[entry_key(self._entries + 1)] = json_bytes(promotion)
 
-    def _add_release(self, name: str, network: Network, weights: dict[str, bytes], **changes: Any) -> Release:
+    def _add_release(self, name: str, network: Model, weights: dict[str, bytes], **changes: Any) -> Release:
         release = replace(releases.a_release(name, network, weights, self._dataset.tokenizer), **changes)
         self._entries += 1
         self.store.objects |= releases._added(release, network, weights, self._entries)

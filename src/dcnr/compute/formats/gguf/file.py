@@ -31,7 +31,7 @@ from dcnr.compute.kernels.matrix import Parameter, Typed
 from dcnr.errors import InvalidData
 from dcnr.ids import VNodeId
 from dcnr.model.lora import LoRA
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 
 _Type = gguf.GGMLQuantizationType
 _LARGEST = {_Type.F32: float(np.finfo(np.float32).max), _Type.F16: 65_504.0, _Type.Q8_0: 127 * 65_504.0}
@@ -54,9 +54,9 @@ class _Tensor:
 class GgufModel:
     """A model as llama.cpp computes it. ``dtype``: ``f16`` or ``q8_0``. Raises :class:`InvalidNetwork` if llama.cpp cannot compute it."""
 
-    def __init__(self, network: Network, dtype: str) -> None:
-        match = match_family(network, b"")
-        self._network, self._match = network, match
+    def __init__(self, model: Model, dtype: str) -> None:
+        match = match_family(model, b"")
+        self._model, self._match = model, match
         self.architecture = match.family.gguf
         self.remarks: list[str] = []
         """Differences from DCNR that the user should know."""
@@ -78,7 +78,7 @@ class GgufModel:
             self.remarks.append(f"{kept} matrices are in F16, because Q8_0 needs a row length that is a multiple of 32")
 
     def _planned(self, source: TensorMap) -> _Tensor:
-        info, kind = self._network.vnodes[self._match.nodes[source.vnode]], _Type.F32
+        info, kind = self._model.vnodes[self._match.nodes[source.vnode]], _Type.F32
         # As in llama.cpp's converter, routers are not rounded: a small error would choose other experts.
         if is_matrix(info, source) and ".ffn_gate_inp" not in source.name:
             width = next(spec.shape[1] for spec in info.parameters if spec.name == source.parts[0][0])
@@ -110,14 +110,14 @@ class GgufModel:
         self._begin_model(file, {"tokenizer.ggml.model": "none"}, tensors)
         for tensor in tensors:
             for rows in self._chunks(tensor, shares[tensor.name], weights):
-                if self._network.gguf and self._is_matrix(shares[tensor.name][0]):
+                if self._model.gguf and self._is_matrix(shares[tensor.name][0]):
                     file.write(np.ascontiguousarray(rows).data)
                 else:
                     _write_rows(file, tensor.name, tensor.type, rows)
             _align(file)
 
     def _is_matrix(self, source: TensorMap) -> bool:
-        return is_matrix(self._network.vnodes[self._match.nodes[source.vnode]], source)
+        return is_matrix(self._model.vnodes[self._match.nodes[source.vnode]], source)
 
     def _parameters(self, source: TensorMap, weights: Mapping[str, Parameter]) -> dict[str, Parameter]:
         """The parameters of which a tensor consists, without a bias that the model lacks."""
@@ -145,7 +145,7 @@ class GgufModel:
                 for begin in range(first, first + count, step):
                     rows = slice(begin, min(begin + step, first + count))
                     yield np.concatenate([parameters[name][rows] for parameters in stored], axis=1)
-        elif self._network.gguf and self._is_matrix(source):
+        elif self._model.gguf and self._is_matrix(source):
             parts = [stored[0][name][first : first + count] for name, first, count in source.parts]
             yield np.concatenate(parts)[source.row_order()]
         else:
@@ -160,7 +160,7 @@ class GgufModel:
                 f"Ollama 0.24 applies no adapter to {self.architecture}, even with the Modelfile: use llama.cpp or --merge"
             )
         arrays: dict[str, Array] = {}
-        for name, module in adapted_tensors(self._network, self._match, lora, self._mappings):
+        for name, module in adapted_tensors(self._model, self._match, lora, self._mappings):
             if name.startswith("per_layer"):  # llama.cpp would load this adapter, and not apply it.
                 raise refusal(f"an adapter for {name}", "none there: export with --merge")
             a, b = module.matrices(weights, lora.rank)

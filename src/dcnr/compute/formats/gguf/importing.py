@@ -32,7 +32,7 @@ from dcnr.compute.inference.special_tokens import END_OF_TURN
 from dcnr.errors import InvalidData, InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
-from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.positions import declared_length
 from dcnr.model.recipe.release_metadata import GGUF_TRAINED, TEMPLATE_CHARACTERS, TOKENIZER_CONFIG, TRAINED
 from dcnr.model.state_format import encode_header, weight_entry
@@ -53,7 +53,7 @@ class GgufImport(ModelDescription):
 
     remarks: tuple[str, ...]
     """Notes on the import for the user, as sentences."""
-    network: Network = field(repr=False, compare=False)
+    model: Model = field(repr=False, compare=False)
     """The analyzed :attr:`definition`."""
     _source: GgufSource = field(repr=False)
     _tensors: tuple[tuple[TensorMap, GgufTensor], ...] = field(repr=False)
@@ -80,11 +80,11 @@ class GgufImport(ModelDescription):
     def lazy_weights(self) -> Iterator[tuple[VNodeId, bytes | LazyObject]]:
         """Like :meth:`weights`, but embeddings, heads and other matrices that need no conversion stay in the file until they are sliced."""
         for vnode in dict.fromkeys(mapping.vnode for mapping, _ in self._tensors):
-            yield vnode, _lazy_object(self.network.vnodes[vnode], self._tensors_of(vnode)) or self.object_of(vnode)
+            yield vnode, _lazy_object(self.model.vnodes[vnode], self._tensors_of(vnode)) or self.object_of(vnode)
 
     def object_of(self, vnode: VNodeId) -> bytes:
         """Returns one VNode's weights as a state object. Raises :class:`InvalidData`."""
-        return _object(self.network.vnodes[vnode], self._tensors_of(vnode))
+        return _object(self.model.vnodes[vnode], self._tensors_of(vnode))
 
     def _tensors_of(self, vnode: VNodeId) -> dict[TensorMap, GgufTensor]:
         return {mapping: tensor for mapping, tensor in self._tensors if mapping.vnode == vnode}
@@ -200,15 +200,15 @@ def read_gguf(
         if others := sorted({tensor.type for tensor in stored.values()} - TENSOR_TYPES.keys()):
             found = f"found tensors of the type {' and '.join(others[:5])}, expected {one_of(TENSOR_TYPES)}"
             raise InvalidData(f"{found}: fetch {source.instead} instead")
-        network = network_of(family, spec, chosen_context(fields, spec, context, context_most))
+        model = network_of(family, spec, chosen_context(fields, spec, context, context_most))
     mappings = tuple(gguf_tensors(family, spec))
-    shapes = {one.name: one.file_shape(network.vnodes[one.vnode]) for one in mappings}
+    shapes = {one.name: one.file_shape(model.vnodes[one.vnode]) for one in mappings}
     stored = unmerged(stored, shapes)
-    check_tensors(where, "its metadata", network, mappings, {name: tensor.shape for name, tensor in stored.items()})
+    check_tensors(where, "its metadata", model, mappings, {name: tensor.shape for name, tensor in stored.items()})
     types: dict[VNodeId, dict[str, str]] = {}
     for mapping in mappings:
         tensor = _share(mapping, stored[mapping.name])
-        if is_matrix(network.vnodes[mapping.vnode], mapping):
+        if is_matrix(model.vnodes[mapping.vnode], mapping):
             types.setdefault(mapping.vnode, {}).update((name, tensor.type) for name, _, _ in mapping.parts)
         elif len(tensor.shape) == 1 and TENSOR_TYPES[tensor.type].quantized:
             raise InvalidData(f"{where}: {tensor.name}: found the type {tensor.type}, expected F32, F16 or BF16")
@@ -221,10 +221,10 @@ def read_gguf(
         origin[GIVEN_TEMPLATE] = "yes"
     if GGUF_TRAINED in metadata:
         origin[TRAINED] = "yes"
-    definition = with_tensor_types(network.definition, types)
+    definition = with_tensor_types(model.definition, types)
     return GgufImport(
         definition=definition,
-        parameters=network.parameter_count,
+        parameters=model.parameter_count,
         size_bytes=sum(tensor.size_bytes for tensor in stored.values()),
         tokenizer=text.tokenizer,
         chat_template=text.chat_template,
@@ -234,7 +234,7 @@ def read_gguf(
         or (source.on_hub.licence if source.on_hub else ""),
         origin=origin,
         remarks=(*source.remarks, *text.remarks, *filter(None, [template_remark])),
-        network=analyse(definition),
+        model=analyse(definition),
         _source=source,
         _tensors=tuple((mapping, stored[mapping.name]) for mapping in mappings),
     )

@@ -13,7 +13,7 @@ from dcnr.compute.formats.layout import HEAD, Layout, tensors, unused_tensors
 from dcnr.compute.formats.tensor_map import Swap, TensorMap
 from dcnr.compute.formats.weight_files import Array
 from dcnr.compute.inference import rope as rotary
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 from dcnr.model.types import CATALOGUE
 
 _NAMES = {

@@ -13,7 +13,7 @@ from typing import Final
 from dcnr.compute.inference.compiler import Backend, Backward, Compiler, KernelFamily, Layer
 from dcnr.compute.kernels.binding import NDArray
 from dcnr.model.kv_cache_support import kernel_families
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 
 VIEWS: Final = ("broadcast", "dropout", "reshape")
 """Node types whose outputs in inference are their input, perhaps in another shape. They need no layer."""

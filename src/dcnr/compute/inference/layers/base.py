@@ -17,7 +17,7 @@ from dcnr.compute.inference.layers.base_linear import flat, linear
 from dcnr.compute.kernels import rowwise, rowwise_backward
 from dcnr.compute.kernels.binding import Kernel, NDArray
 from dcnr.model.builder import Graph, Symbol
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 from dcnr.model.node_type import integer, integers, number
 
 

@@ -17,7 +17,7 @@ from dcnr.compute.kernels import flash_attention, rowwise, rowwise_backward
 from dcnr.compute.kernels.attention import attend, write_cache
 from dcnr.compute.kernels.binding import NDArray
 from dcnr.model.catalogue.attention_arithmetic import QK_EPS, as_attention, projections, rope_extent, rope_scaling
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 from dcnr.model.node_type import Settings, integer, number, text
 
 _InPlace = Callable[[NDArray], None]

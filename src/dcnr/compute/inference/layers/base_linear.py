@@ -13,7 +13,7 @@ from dcnr.compute.kernels import adapters, rowwise
 from dcnr.compute.kernels.binding import Kernel, NDArray, blocks
 from dcnr.compute.kernels.matrix import Matrix
 from dcnr.model.kv_cache_support import runs_of_one_type
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 from dcnr.model.weight_formats import PANEL
 
 

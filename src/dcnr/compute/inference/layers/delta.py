@@ -15,7 +15,7 @@ from dcnr.compute.kernels.language import LANES
 from dcnr.model.builder import Graph, Symbol
 from dcnr.model.catalogue.recurrent import GATES, L2_EPS, DeltaSizes, conv_chunk, delta_chunk
 from dcnr.model.kv_cache_support import state_of
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 
 
 def _state(compiler: Compiler, info: VNodeInfo) -> NDArray:

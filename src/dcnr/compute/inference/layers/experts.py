@@ -14,7 +14,7 @@ from dcnr.compute.kernels import grouped_matmul, routing, rowwise, rowwise_backw
 from dcnr.compute.kernels.binding import NDArray
 from dcnr.compute.kernels.matrix import Matrix
 from dcnr.model.builder import Graph, Symbol
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 from dcnr.model.node_type import flag, integer, text
 from dcnr.model.weight_formats import PANEL
 

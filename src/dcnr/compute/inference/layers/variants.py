@@ -16,7 +16,7 @@ from dcnr.compute.inference.layers.base_linear import call_rowwise, flat, linear
 from dcnr.compute.kernels import rowwise, rowwise_backward
 from dcnr.compute.kernels.binding import NDArray
 from dcnr.model.builder import Graph, Symbol
-from dcnr.model.network import VNodeInfo
+from dcnr.model.model import VNodeInfo
 from dcnr.model.node_type import number
 
 

@@ -39,7 +39,7 @@ class ContributorTrust:
     def __init__(self, session: SessionView, auditors: Auditors, corrections: Corrections) -> None:
         self._session, self.auditors, self._corrections = session, auditors, corrections
         self._flops = (
-            TRAINING_FLOPS * session.recipe.rows * sum(info.flops_per_row for info in session.network.vnodes.values())
+            TRAINING_FLOPS * session.recipe.rows * sum(info.flops_per_row for info in session.model.vnodes.values())
         )
         """Training FLOPs of one microbatch."""
         self._unaudited: dict[PeerId, _Unaudited] = {}

@@ -146,13 +146,13 @@ class StepAudit:
             raise ProtocolError("it has not signed its sum")
         receipt = SumReceipt.open(written.receipt[0], session.effects.verify)
         valid = {cost.vnode: cost.count for cost in session.batches.valid_targets(assignment.step)}
-        counts = tuple(valid[cost.node_id] for cost in session.network.definition.costs)
+        counts = tuple(valid[cost.node_id] for cost in session.model.definition.costs)
         task = session.id, assignment.step, self._step.version, written.microbatches, counts
         admitted = session.recipe.mixed or receipt.numeric_class == updaters_class(session)
         signed = receipt.peer, receipt.task, len(receipt.digests)
         if not admitted or signed != (written.peer, task, assignment.shards):
             raise ProtocolError("it has signed another sum than it was to compute")
-        measures = sum(metric.type == "activation_rms" for metric in session.network.definition.metrics)
+        measures = sum(metric.type == "activation_rms" for metric in session.model.definition.metrics)
         if not all(len(losses) == len(counts) and all(map(math.isfinite, losses)) for losses in receipt.losses):
             raise ProtocolError("it has not signed a finite loss of each cost")
         if not all(len(each) == measures and all(0 <= one < math.inf for one in each) for each in receipt.squares):
@@ -356,7 +356,7 @@ class StepAudit:
     def _may_be_rounding(self, claimed: SumReceipt, found: Finding) -> bool:
         reported = found.receipt.reported_distance(claimed, self._assignment.count)
         return not found.receipt.shares_bits(claimed) and may_be_rounding(
-            self._session.network, gpu=claimed.numeric_class == GPU_CLASS, reported=reported, measured=found.distance
+            self._session.model, gpu=claimed.numeric_class == GPU_CLASS, reported=reported, measured=found.distance
         )
 
     async def _ask(self, audit: _Audit, auditor: PeerId) -> None:

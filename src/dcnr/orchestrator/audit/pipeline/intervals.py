@@ -361,10 +361,10 @@ class Intervals:
 
 def received_bytes(context: AuditContext, spots: Mapping[VNodeId, PeerId]) -> int:
     """Largest number of bytes that a host receives from others in a step."""
-    network, rows = context.network, context.record().recipe.batch_size
-    segments = network.segments({vnode: str(peer) for vnode, peer in spots.items()})
+    model, rows = context.model, context.record().recipe.batch_size
+    segments = model.segments({vnode: str(peer) for vnode, peer in spots.items()})
     received = (directed_edges(peer, segments)[0] for peer in {*spots.values()})
-    return rows * max((sum(edge_bytes(network, edge) for edge, _ in edges) for edges in received), default=0)
+    return rows * max((sum(edge_bytes(model, edge) for edge, _ in edges) for edges in received), default=0)
 
 
 def _of_step(receipts: Mapping[PeerId, Mapping[int, m.Signed]], step: int) -> dict[PeerId, m.Signed]:

@@ -8,7 +8,7 @@ from math import inf, isfinite
 from dcnr.community.trust.receipts import StepReceipt, directed_edges
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, VNodeId
-from dcnr.model.network import Segment
+from dcnr.model.model import Segment
 from dcnr.model.recipe.recipe import step_loss
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import Interval
@@ -18,7 +18,7 @@ class ReceiptChecks:
     """Checks a session's receipts against its record, model, log, and the hosts' own reports."""
 
     def __init__(self, context: AuditContext) -> None:
-        self._network = context.network
+        self._model = context.model
         self._record = context.record
         self._closed: dict[int, tuple[float, Mapping[VNodeId, float]]] = {}
         """Clipping factor and squared gradient norms of each step that this owner has clipped, to compare receipts with."""
@@ -49,8 +49,8 @@ class ReceiptChecks:
         """Checks that the receipts of ``peer``, which is ``host`` or its twin, are chained and complete. Raises :class:`ProtocolError`."""
         received, sent = directed_edges(host, segments)
         states = {v for s in segments if s.host == host for v in s.states}
-        updated = {v for v in states if self._network.uses(v)}
-        costs = {self._network.definition.costs[c].node_id for s in segments if s.host == host for c in s.costs}
+        updated = {v for v in states if self._model.uses(v)}
+        costs = {self._model.definition.costs[c].node_id for s in segments if s.host == host for c in s.costs}
         microbatches, clipped = self._record().recipe.microbatches, self._record().recipe.clips_network
         # The first receipt that arrives here may have an unknown predecessor: that of a twin, or one sent to a previous owner.
         if claims[0].previous != interval.checked.get(peer, claims[0].previous):
@@ -80,6 +80,6 @@ class ReceiptChecks:
     def is_finite(self, claims: Collection[StepReceipt]) -> bool:
         """Whether all hosts together have signed finite numbers for a step."""
         losses = {cost: values for claim in claims for cost, values in claim.losses.items()}
-        costs = self._network.definition.costs
+        costs = self._model.definition.costs
         total = step_loss([list(map(float.fromhex, losses[c.node_id])) for c in costs], [c.weight for c in costs])
         return isfinite(total) and not any(claim.not_finite for claim in claims)

@@ -44,12 +44,12 @@ class TrustedAuditors:
             spots, twins = placement.spots, placement.standbys
         else:
             spots, twins = placement.spots(), {host: twin.peer for host, twin in placement.twins.items()}
-        network, recipe, nodes = self._context.network, self._context.record().recipe, self._effects.nodes
+        model, recipe, nodes = self._context.model, self._context.record().recipe, self._effects.nodes
         trusted = [peer for peer, node in nodes.items() if node.operator and node.available]
-        own_bytes = bytes_needed(network, recipe, placement.window, spots, twins)
+        own_bytes = bytes_needed(model, recipe, placement.window, spots, twins)
         rooms, session = {}, self._context.id
         for peer in trusted:
-            rooms[peer] = max(nodes.free_bytes(nodes[peer], session, network), nodes[peer].reserved.get(session, 0))
+            rooms[peer] = max(nodes.free_bytes(nodes[peer], session, model), nodes[peer].reserved.get(session, 0))
         if problem is not None:
             rooms |= {pnode.peer: pnode.memory_bytes for pnode in problem.candidates}
         needs, obstacles, window = dict[PeerId, int](), {}, min(WINDOW_MOST, placement.window)
@@ -61,7 +61,7 @@ class TrustedAuditors:
                 obstacles[host] = _TRAFFIC
                 continue
             stage = [vnode for vnode, peer in spots.items() if peer == host]
-            stage_bytes = hosted_bytes(network, recipe, stage, recipe.rows, window, training=True)
+            stage_bytes = hosted_bytes(model, recipe, stage, recipe.rows, window, training=True)
             sizes = {peer: stage_bytes + own_bytes.get(peer, 0) for peer in trusted}
             reasons = {peer: self._why_not(peer, host, sizes[peer] - rooms[peer]) for peer in trusted}
             if auditor := next((peer for peer in trusted if not reasons[peer]), None):
@@ -73,14 +73,14 @@ class TrustedAuditors:
 
     def _why_not(self, auditor: PeerId, host: PeerId, missing_bytes: int) -> str:
         """Why a trusted PNode cannot audit a host; '' = it can."""
-        network, nodes = self._context.network, self._effects.nodes
+        model, nodes = self._context.model, self._effects.nodes
         node = nodes[auditor]
         if not may_audit(self._effects, auditor):
             return "is distrusted: `dcnr nodes` says until when"
-        if lacks_torch(network, node.capabilities):
+        if lacks_torch(model, node.capabilities):
             return "has no torch: `dcnr doctor` there names the command that adds it"
-        numeric_class = offer_for(network, node.capabilities).numeric_class
-        if host not in nodes or offer_for(network, nodes[host].capabilities).numeric_class != numeric_class:
+        numeric_class = offer_for(model, node.capabilities).numeric_class
+        if host not in nodes or offer_for(model, nodes[host].capabilities).numeric_class != numeric_class:
             return f"has another numeric class than PNode {host[:12]}: start both with the same version and --portable"
         return f"lacks {mb(missing_bytes)} for that: raise its --memory" if missing_bytes > 0 else ""
 

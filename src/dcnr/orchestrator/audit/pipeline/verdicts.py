@@ -93,7 +93,7 @@ class Verdicts:
             if self._ended():
                 return UNAUDITED
             # With an int8 base, only PNodes that are too old for the session have another numeric class.
-            exhausted = disagree or audit.across is not None or self._context.network.int8_base
+            exhausted = disagree or audit.across is not None or self._context.model.int8_base
             if exhausted:
                 return self._undecided(audit, query)
             receivers = self._receivers_of(audit.interval, peer)
@@ -123,7 +123,7 @@ class Verdicts:
         peer = audit.host.peer
         return AuditorQuery(
             session=self._context.id,
-            network=self._context.network,
+            model=self._context.model,
             privacy=self._context.access.standing.privacy,
             numeric_class=next(s.numeric_class for s in audit.interval.state.placement.values() if s.peer == peer),
             draw=audit.draws[0],
@@ -172,7 +172,7 @@ class Verdicts:
             sent = [(edge, Direction.FORWARD) for edge in segment.out_edges]
             sent += [(edge, Direction.BACKWARD) for edge in segment.grads_out]
             for directed_edge in sent:
-                limit = partial(tolerance, self._context.network, segment, directed_edge[1])
+                limit = partial(tolerance, self._context.model, segment, directed_edge[1])
                 if ends[directed_edge] != peer and isfinite(limit(1.0)):
                     receivers[directed_edge] = TensorReceiver(
                         host=interval.hosts[PeerId(ends[directed_edge])], tolerance=limit

@@ -161,11 +161,11 @@ class AuditorSet:
     def _memory(self) -> InferenceMemory:
         weights = self.weights
         largest = max((state.size_bytes for state in weights.manifest.states.values()), default=0)
-        return auditor_memory(weights.network, weights.precision, self.effects.limits, object_bytes=largest)
+        return auditor_memory(weights.model, weights.precision, self.effects.limits, object_bytes=largest)
 
     @cached_property
     def _memory_beside_base(self) -> InferenceMemory:
-        return auditor_memory(self.weights.network, self.weights.precision, self.effects.limits, mapped=True)
+        return auditor_memory(self.weights.model, self.weights.precision, self.effects.limits, mapped=True)
 
     @cached_property
     def _adapter_bytes(self) -> int:

@@ -60,8 +60,8 @@ class Finding:
         return self.results[-1]
 
     def _can_sample(self, receipt: ResponseReceipt) -> bool:
-        network = self.weights.network
-        logits = network.vnodes[network.results[0].node_id].outputs[network.results[0].slot_id].shape[-1]
+        model = self.weights.model
+        logits = model.vnodes[model.results[0].node_id].outputs[model.results[0].slot_id].shape[-1]
         return all(0 <= token < logits for token in receipt.tokens)
 
     @property

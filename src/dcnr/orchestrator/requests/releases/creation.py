@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from dcnr.errors import CorruptObject, InvalidData, Unavailable, UsageError
 from dcnr.model.int8_base import why_no_int8_base
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import tokenizer_key
 from dcnr.model.recipe.release_metadata import ADAPTER, MERGED, TEMPLATE_CHARACTERS, is_unmerged
 from dcnr.model.rewrite import of_weights, rewritten
@@ -29,7 +29,7 @@ class ReleaseCreation:
         self._state = releases.state
         self._deletion = deletion
 
-    async def check_new(self, name: str, network: str, data: str = "") -> Network:
+    async def check_new(self, name: str, network: str, data: str = "") -> Model:
         """Checks that a release with this name may be created, and returns its model. Raises :class:`DCNRError`. The same release may exist
         already, because clients retry."""
         model = await self._sessions.find_new(network, self._sessions.find_network)
@@ -67,10 +67,10 @@ class ReleaseCreation:
             raise InvalidData(f"a chat template may have at most {TEMPLATE_CHARACTERS:,} characters")
         if release.origin.keys() & {"session", VALIDATION}:
             raise InvalidData("origin: releases of sessions are made by promoting them")
-        network = await self.check_new(release.name, release.network, release.dataset)
+        model = await self.check_new(release.name, release.network, release.dataset)
         self._check_adapter(release)
-        release = self.servable(release, network)
-        stateful = {v for v, info in rewritten(network, release.rewrites).vnodes.items() if info.parameters}
+        release = self.servable(release, model)
+        stateful = {v for v, info in rewritten(model, release.rewrites).vnodes.items() if info.parameters}
         if mismatched := sorted(stateful ^ release.weights.keys()):
             what = "has no weights" if mismatched[0] in stateful else "is not a VNode with weights"
             raise InvalidData(f"release {release.name!r}: {mismatched[0]!r} {what}")
@@ -79,7 +79,7 @@ class ReleaseCreation:
             await self._check_objects(request, release)
         return self._releases.final_progress(release)
 
-    def servable(self, release: Release, written: Network) -> Release:
+    def servable(self, release: Release, written: Model) -> Release:
         """Returns a new release as it is, or as a merged one if it could not be served unmerged. A retry gets the same result."""
         if not is_unmerged(release.origin) or release.id in self._state.known:
             return release

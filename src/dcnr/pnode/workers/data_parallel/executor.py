@@ -28,7 +28,7 @@ from dcnr.compute.training.tensors import Tensor
 from dcnr.compute.training.whole_model import HERE, Outputs
 from dcnr.errors import ComputeError
 from dcnr.ids import Sha256, VNodeId
-from dcnr.model.network import Segment
+from dcnr.model.model import Segment
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.pnode.workers.data_parallel.partition import ModelPartition
 from dcnr.pnode.workers.data_parallel.remote_partition import RemotePartition, whole_model
@@ -110,7 +110,7 @@ class ModelExecutor:
             if (
                 self._gpu is not None
                 and self._offload is None
-                and not (task.shares or self._model.whole.network.int8_base)
+                and not (task.shares or self._model.whole.model.int8_base)
             ):
                 from dcnr.pnode.workers.gpu.offload import Offload
 
@@ -149,9 +149,9 @@ class _OpenModel:
     ) -> None:
         """``frozen``: states of frozen VNodes that this process has loaded already."""
         self.whole, self._opened = whole_model(task, engines), task
-        self._base = {vnode: sha256 for vnode, sha256 in task.states if vnode in self.whole.network.frozen}
+        self._base = {vnode: sha256 for vnode, sha256 in task.states if vnode in self.whole.model.frozen}
         """Hash of the release's object of each frozen VNode."""
-        if missing := sorted(self.whole.network.frozen.intersection(self.whole.holders) - self._base.keys()):
+        if missing := sorted(self.whole.model.frozen.intersection(self.whole.holders) - self._base.keys()):
             raise ComputeError(f"the frozen weights of VNode {missing[0]} are not named", missing[0])
         self._session, self._objects, self._recipe = task.session, objects, self.whole.recipe
         self._partitions: dict[str, ModelPartition] = {}
@@ -185,7 +185,7 @@ class _OpenModel:
         for address, remote in self._remotes.items():
             remote.open(task, address)
         given = {vnode: sha256 for vnode, sha256 in task.states if sha256}
-        if self.whole.network.int8_base and not loaded:
+        if self.whole.model.int8_base and not loaded:
             loaded = self._map_base(disk_bytes)
         for vnode in self._base if task.weights else self.whole.holders:
             if vnode not in loaded:
@@ -203,8 +203,8 @@ class _OpenModel:
         files = {v: self._objects.cached(sha256) for v, sha256 in self._base.items() if whole.hosts[v] == HERE}
         if not files or not all(files.values()):
             return ()
-        packed = whole.engines().mapped(whole.network, files, disk_bytes)
-        self._partitions[HERE].frozen = {v: VNodeState(whole.network, self._recipe, v, {}, packed) for v in files}
+        packed = whole.engines().mapped(whole.model, files, disk_bytes)
+        self._partitions[HERE].frozen = {v: VNodeState(whole.model, self._recipe, v, {}, packed) for v in files}
         return files
 
     def reusable(self, task: t.Open) -> Mapping[VNodeId, VNodeState]:

@@ -56,11 +56,11 @@ class ModelPartition:
 
     def __init__(self, whole: WholeModel, host: str, *, updates: bool, threads: int) -> None:
         """Holds the VNodes of ``host``; with ``updates``, also their optimizer states. At most ``threads`` threads compute at once."""
-        self._whole, self._network, self._recipe, self._updates = whole, whole.network, whole.recipe, updates
+        self._whole, self._model, self._recipe, self._updates = whole, whole.model, whole.recipe, updates
         self._vnodes = [vnode for vnode in whole.owned if whole.hosts[vnode] == host]
         """The VNodes of this machine whose weights are hashed and sent to new contributors: not the frozen ones."""
         self._trained = [vnode for vnode in whole.trained if whole.hosts[vnode] == host]
-        self._specs = [(vnode, spec) for vnode in self._trained for spec in self._network.vnodes[vnode].parameters]
+        self._specs = [(vnode, spec) for vnode in self._trained for spec in self._model.vnodes[vnode].parameters]
         self._last = next((each.index for each in whole.segments if each.host == host and each.backward), None)
         """Index of the segment whose backward pass runs last on this machine, and so completes a microbatch's weight gradients."""
         self._threads = threading.Semaphore(threads)
@@ -78,20 +78,20 @@ class ModelPartition:
 
     def load(self, vnode: VNodeId, source: bytes | None, begin: bool) -> None:
         """Loads a VNode from a state object, or initializes it from the seed. ``begin``: take only the weights, of another session."""
-        network, recipe = self._network, self._recipe
-        state = load_state(network, recipe, vnode, source, self._whole.engines, begin=begin)
-        states = self.frozen if vnode in network.frozen else self._states
-        states[vnode] = state if self._updates else state.without_optimizer(network, recipe)
+        model, recipe = self._model, self._recipe
+        state = load_state(model, recipe, vnode, source, self._whole.engines, begin=begin)
+        states = self.frozen if vnode in model.frozen else self._states
+        states[vnode] = state if self._updates else state.without_optimizer(model, recipe)
 
     def allocate(self) -> None:
         """Allocates uninitialized states, in place of :meth:`load`, for :meth:`put_weights` to fill."""
         for vnode in self._vnodes:
             tensors = {
-                key: arithmetic_of(self._network).empty(shape, dtype)
-                for key, (dtype, shape) in layout(self._network, self._recipe, vnode).items()
+                key: arithmetic_of(self._model).empty(shape, dtype)
+                for key, (dtype, shape) in layout(self._model, self._recipe, vnode).items()
                 if is_shared(key)
             }
-            self._states[vnode] = VNodeState(self._network, self._recipe, vnode, tensors)
+            self._states[vnode] = VNodeState(self._model, self._recipe, vnode, tensors)
 
     def state(self, vnode: VNodeId) -> Content:
         return self._states[vnode].state_object()
@@ -258,7 +258,7 @@ class ModelPartition:
         )
         for vnode in self._trained:
             changes = {}
-            for spec in self._network.vnodes[vnode].parameters:
+            for spec in self._model.vnodes[vnode].parameters:
                 scale = next(scales)
                 whole = next(integers).reshape(len(scale), -1)
                 changes[spec.name] = QuantizedDelta(numbers=whole, scale=scale), next(following)

@@ -31,9 +31,9 @@ _METHODS = frozenset(name for name in vars(ModelPartition) if not name.startswit
 def whole_model(task: t.Open, engines: Engines = no_engines) -> WholeModel:
     """Builds the model of an ``Open`` task, with the addresses of the group's machines as the hosts of its VNodes."""
     record = Record.from_bytes(task.record.encode())
-    network = record.computed(analyse(from_canonical_json(task.definition.encode())))
+    model = record.computed(analyse(from_canonical_json(task.definition.encode())))
     hosts = {vnode: each.address for each in task.shares for vnode in each.vnodes}
-    return WholeModel(network, record.recipe, hosts, engines)
+    return WholeModel(model, record.recipe, hosts, engines)
 
 
 class RemotePartition:

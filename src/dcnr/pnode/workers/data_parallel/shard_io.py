@@ -40,15 +40,15 @@ class ShardIO:
         """``parts`` are the model's partitions, keyed by the hosts of ``whole``."""
         self._session, self._objects = t.shared(session), objects
         self._pack = whole.recipe.needs_home_links
-        network = whole.network
-        specs = [(parts[whole.hosts[v]], spec) for v in whole.trained for spec in network.vnodes[v].parameters]
+        model = whole.model
+        specs = [(parts[whole.hosts[v]], spec) for v in whole.trained for spec in model.vnodes[v].parameters]
         values = PartitionedBuffer((part, spec.elements) for part, spec in specs)
         rows = PartitionedBuffer((part, row_count(spec.shape)) for part, spec in specs)
         self._sum, self._update = (values, rows), (values, rows, rows)
         shared = [
             (DTYPE_BYTES[dtype], parts[whole.hosts[vnode]], math.prod(shape))
             for vnode in whole.owned
-            for key, (dtype, shape) in layout(network, whole.recipe, vnode).items()
+            for key, (dtype, shape) in layout(model, whole.recipe, vnode).items()
             if is_shared(key)
         ]
         self._weights = {

@@ -239,12 +239,12 @@ class Offload:
             self._fail(str(error))
 
     def _start(self, weights: Mapping[VNodeId, PublishedWeights]) -> None:
-        network = self._whole.network
-        if others := {compute_dtype(info.settings) for info in network.vnodes.values()} - {"float32"}:
+        model = self._whole.model
+        if others := {compute_dtype(info.settings) for info in model.vnodes.values()} - {"float32"}:
             raise ComputeError(f"the model computes in {min(others)}, and GPUs only in float32")
         self._gpu.start()
         self._call("open", t.pack(self._task, lambda ref: memoryview(b"")))
-        self._put(0, {vnode: each for vnode, each in weights.items() if vnode in network.frozen})
+        self._put(0, {vnode: each for vnode, each in weights.items() if vnode in model.frozen})
 
     def _best_batch(self, job: _Job, expected: t.MicrobatchDone, sums: _Sums) -> int:
         """Returns the batch size that keeps the GPU busy. Raises :class:`ComputeError` if the CPU's threads are faster."""
@@ -271,13 +271,13 @@ class Offload:
 
     def _batch_most(self, threads: int) -> int:
         """Returns the largest batch: 1 unless only LoRA adapters are trained, and no more than the CPU's memory for activations holds."""
-        network, recipe = self._whole.network, self._whole.recipe
-        measured = any(metric.type == "activation_rms" for metric in network.definition.metrics)
-        if measured or not set(self._whole.trained) <= network.adapter_vnodes:
+        model, recipe = self._whole.model, self._whole.recipe
+        measured = any(metric.type == "activation_rms" for metric in model.definition.metrics)
+        if measured or not set(self._whole.trained) <= model.adapter_vnodes:
             return 1
-        one, two = (contributor_bytes(network, rows=recipe.rows, threads=count) for count in (1, 2))
+        one, two = (contributor_bytes(model, rows=recipe.rows, threads=count) for count in (1, 2))
         # Two batches of float32 gradients.
-        return min(BATCH_MOST, recipe.microbatches // 2, threads * (two - one) // (8 * trained_values(network)))
+        return min(BATCH_MOST, recipe.microbatches // 2, threads * (two - one) // (8 * trained_values(model)))
 
     def _distance(self, job: _Job, expected: t.MicrobatchDone, sums: _Sums) -> float:
         """Returns the distance between the GPU's result of a microbatch and the CPU's, as an auditor would measure it."""

@@ -78,7 +78,7 @@ class GpuServer:
         parameters: dict[VNodeId, Any] = dict(weights)
         if count > 1:
             parameters |= {vnode: partial(_copies, weights[vnode], count) for vnode in whole.trained}
-        definition, (segment,), (program,) = whole.network.definition, whole.segments, whole.programs
+        definition, (segment,), (program,) = whole.model.definition, whole.segments, whole.programs
         assert isinstance(program, SegmentProgram)
         names = [definition.inputs[index].column for index in segment.inputs]
         names += [definition.costs[index].target for index in segment.costs]

@@ -75,11 +75,11 @@ class Auditor:
 
     def accept(self, response: ResponseReceipt) -> Audit:
         """Returns a new audit for :meth:`run`. Raises :class:`UsageError` if the response cannot be one of this model."""
-        model, vnodes = self._model, self._model.blocks.vnodes
-        audit = Audit(response, model.prompt_vocabulary)
+        streamed, vnodes = self._model, self._model.blocks.vnodes
+        audit = Audit(response, streamed.prompt_vocabulary)
         if not response.tokens:
             raise UsageError("the response has no tokens")
-        check(audit.ask, max_context(model.network), model.prompt_vocabulary, LIMITS)
+        check(audit.ask, max_context(streamed.model), streamed.prompt_vocabulary, LIMITS)
         stages = response.stages
         if stages and (stages.pipeline.layout, audit.ends[-1]) != (layout_digest(vnodes), len(vnodes)):
             raise UsageError("the pipeline has another layout of the model than this version of DCNR")

@@ -32,7 +32,7 @@ from dcnr.compute.llama_cpp.process import GpuProcess
 from dcnr.compute.llama_cpp.spot_check import SpotCheck
 from dcnr.compute.llama_cpp.turns import CpuTurn
 from dcnr.errors import ComputeError
-from dcnr.model.network import Network
+from dcnr.model.model import Model
 from dcnr.model.requests import Ask, GpuState
 from dcnr.pnode.workers.serving.gpu_link import GpuLink
 from dcnr.protocol.machine import GpuGrant
@@ -76,7 +76,7 @@ class GpuEngine:
 
     def __init__(
         self,
-        written: Network,
+        written: Model,
         settings: dict[str, Any],
         exact: Engine,
         exact_runner: ModelRunner,

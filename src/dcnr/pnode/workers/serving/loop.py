@@ -42,7 +42,7 @@ from dcnr.runtime.driver import frames
 from dcnr.runtime.driver.frames import Pipes
 
 if TYPE_CHECKING:
-    from dcnr.model.network import Network
+    from dcnr.model.model import Model
     from dcnr.pnode.workers.serving.gpu_engine import GpuEngine
 
 _LOAD_REPORT_S = 0.25
@@ -165,7 +165,7 @@ class EngineLoop:
         """The requests that wait for their grammars, each with the number of tokens that it resamples."""
         self._resize: _Resize | None = None
 
-    def use_gpu(self, written: Network, settings: dict[str, Any]) -> None:
+    def use_gpu(self, written: Model, settings: dict[str, Any]) -> None:
         """Lets the PNode grant its GPU to this process, which has the whole model ``written`` with these ``settings``."""
         from dcnr.pnode.workers.serving.gpu_engine import GpuEngine  # It needs the optional package gguf.
 

@@ -93,8 +93,8 @@ class Segment:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Network:
-    """A validated and annotated model (not the network of machines). Build with :func:`dcnr.model.analysis.analyse`."""
+class Model:
+    """A validated and annotated model. Build with :func:`dcnr.model.analysis.analyse`."""
 
     id: NetworkId
     definition: Definition
