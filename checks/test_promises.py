@@ -1,4 +1,4 @@
-"""CI runs every test that ``docs/reference/promises.md`` names."""
+"""CI runs every test that ``docs/design/promises.md`` names."""
 
 import ast
 import re
@@ -8,7 +8,7 @@ import pytest
 from checks.files import at, report
 from tests.sources import ROOT
 
-PAGE = ROOT / "docs" / "reference" / "promises.md"
+PAGE = ROOT / "docs" / "design" / "promises.md"
 ROW = re.compile(r"\|.*\| `(tests/\S+\.py)` \|(.*)\|")
 LONG = "trial(long=True)"
 

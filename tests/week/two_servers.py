@@ -65,7 +65,7 @@ class TwoServers(Club):
         self.servers = {DOMAIN: self.server, SECOND: second}
         world.internet.resolve({name: [server.host.ipv4] for name, server in self.servers.items()})
         name = s3.new_bucket()
-        self.guide = Page("docs/guides/two-servers.md", {"s3://club/": f"s3://{name}/"})
+        self.guide = Page("docs/guides/deployment.md", {"s3://club/": f"s3://{name}/"}, begin="## Two servers")
         options = {"config": keys(), "client_options": {"allow_http": True}}
         self._bucket = S3Store(name, prefix="store", endpoint=s3.environment["AWS_ENDPOINT_URL"], **options)
         second.variables["REQUESTS_CA_BUNDLE"] = self.server.variables["REQUESTS_CA_BUNDLE"]

@@ -65,7 +65,7 @@ def check(
         counts = f"{len(findings)} problem{'s' if len(findings) != 1 else ''}, {len(findings) - len(left)} repaired"
         say(f"store {url}: {counts if findings else 'nothing is missing or damaged'}")
     if left:
-        advice = "docs/guides/store-mirror.md says what is lost with each object"
+        advice = "docs/guides/recovery.md says what is lost with each object"
         warn(advice if repair else "try: dcnr store check --repair")
         raise typer.Exit(EXIT_FAILURE)
 

@@ -1,4 +1,4 @@
-"""Compares a model's answer with an expected one by their words. ``docs/guides/evaluation.md`` states the rules."""
+"""Compares a model's answer with an expected one by their words. ``docs/design/answers.md`` states the rules."""
 
 from __future__ import annotations
 
