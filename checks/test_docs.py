@@ -4,6 +4,7 @@ import ast
 import inspect
 import re
 import shlex
+import tomllib
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
@@ -12,7 +13,7 @@ from typing import Any
 import typer.main
 
 import dcnr
-from checks.files import at, package_files, report
+from checks.files import at, code, report
 from dcnr.cli.layers import ANYWHERE
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client, Run
@@ -191,12 +192,26 @@ def test_every_file_that_is_named_exists() -> None:
     )
 
 
-def test_architecture_describes_every_package() -> None:
-    package = SRC / "dcnr"
-    packages = {f"{p.parent.relative_to(package)}/" for p in package_files() if p.name == "__init__.py"} - {"./"}
-    rows = [line.split("|") for line in ARCHITECTURE.read_text().splitlines() if line.startswith("| `")]
-    described = {name for row in rows for name in SPAN.findall(row[1]) if row[2].strip()}
-    report(f"{at(ARCHITECTURE)}: found no row for `{name}`, expected one" for name in sorted(packages - described))
+def test_architecture_has_the_packages_in_the_order_of_the_import_contract() -> None:
+    contract, *_ = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    layers = [name for line in contract["layers"] for name in line.split(" | ") if (SRC / "dcnr" / name).is_dir()]
+    assert re.findall(r"^\| `(\w+)/` \|", ARCHITECTURE.read_text(), re.MULTILINE) == layers
+
+
+def test_the_docstring_of_each_package_names_its_parts() -> None:
+    found = []
+    for path in (SRC / "dcnr").glob("*/__init__.py"):
+        named = set(re.findall(r"``([a-z_]+)``", code(path).docstring or "")) - {"dcnr"}
+        folders = {inner.parent.name for inner in path.parent.glob("*/__init__.py")}
+        modules = {inner.stem for inner in path.parent.glob("*.py")}
+        found += [f"{at(path)}: found no word of the part {name}" for name in folders - named]
+        found += [f"{at(path)}: found {name}, expected a part that exists" for name in named - folders - modules]
+    report(found)
+
+
+def test_a_members_question_crosses_six_packages_at_most() -> None:
+    walk = ARCHITECTURE.read_text().partition("## From a member's question")[2].partition("\n## ")[0]
+    assert 1 < len(set(re.findall(r"^\| `(\w+)/", walk, re.MULTILINE))) <= 6
 
 
 def test_python_blocks_use_what_exists() -> None:

@@ -365,7 +365,7 @@ def test_a_new_replica_counts_on_the_packed_file_of_training_but_not_on_that_of_
         memory=None,
         base="base",
         packed=packed_digest([state.sha256 for state in model.base.states]),
-        model=model.network.id,
+        network=model.network.id,
     )
     nodes = SimpleNamespace(free_bytes=lambda node, session: 0, transient_bytes=lambda node: 0)
     full = SimpleNamespace(nodes=nodes, may_preempt=lambda replica: False)
