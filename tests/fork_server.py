@@ -56,7 +56,7 @@ COMMANDS = (
     "async_upnp_client.exceptions",
     "dcnr.client.fitting",
     "dcnr.compute.formats",
-    "dcnr.oracle",
+    "dcnr.compute.oracle",
     "pytest",
     "rich.console",
 )

@@ -69,7 +69,7 @@ _HOMES: dict[str, tuple[str, str | None]] = {
     "Graph": ("dcnr.model.builder", "Graph"),
     "LoRA": ("dcnr.model.lora", "LoRA"),
     "templates": ("dcnr.model.templates", None),
-    "oracle": ("dcnr.oracle", None),
+    "oracle": ("dcnr.compute.oracle", None),
     "errors": ("dcnr.errors", None),
     "DCNRError": ("dcnr.errors", "DCNRError"),
     **{name: ("dcnr.model.recipe.recipe", name) for name in _RECIPE.split()},

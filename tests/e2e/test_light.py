@@ -282,7 +282,7 @@ def test_the_library_names_the_command_that_adds_torch(processes: Processes) -> 
     program = """
 import dcnr, numpy, pytest
 from dcnr.errors import Unavailable
-from dcnr.oracle import Trainer
+from dcnr.compute.oracle import Trainer
 from dcnr.model.recipe.recipe import Recipe
 model, data = dcnr.templates.mlp(4, [4], 4), dict.fromkeys("xy", numpy.ones((20, 4), "float32"))
 with dcnr.local(pnodes=1) as net:

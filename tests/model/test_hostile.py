@@ -152,7 +152,7 @@ def test_a_name_is_compared_in_full_with_few_and_never_with_long_ones(monkeypatc
         compared.append(possibilities)
         return get_close_matches(word, possibilities, n)
 
-    monkeypatch.setattr("dcnr.model.types.difflib.get_close_matches", counted)
+    monkeypatch.setattr("dcnr.base.name_lists.difflib.get_close_matches", counted)
 
     def search(length: int) -> tuple[str, ...]:
         lines = [f"- {{id: '{i:0{length}d}', type: relu}}\n" for i in range(500)]

@@ -30,7 +30,7 @@ def environment(tmp_path):
 
 @pytest.mark.parametrize("module", STARTS)
 def test_a_busy_child_ends_with_its_parent(module, environment):
-    code = f"from dcnr.runtime.driver import children; c = children.start({module!r}, ()); print(c.stdout.readline(), flush=True); c.wait()"
+    code = f"from dcnr.base.platform import children; c = children.start({module!r}, ()); print(c.stdout.readline(), flush=True); c.wait()"
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", code], env=environment, **pipes) as parent:
         line = parent.stdout.readline()

@@ -140,7 +140,7 @@ def test_no_child_outlives_a_killed_parent(start, suspended, tmp_path):
     )
     program = f"""
         {start}
-        from dcnr.runtime.driver import children
+        from dcnr.base.platform import children
         path = os.pathsep.join(({str(tmp_path)!r}, os.environ.get("PYTHONPATH", "")))
         child = children.start("worker", (), os.environ | {{"PYTHONPATH": path}})
         child.stdout.readline()

@@ -102,7 +102,7 @@ def test_the_vnodes_of_a_stage_share_a_base_that_is_freed_with_the_last(tmp_path
     stages = Stages(session, ENGINES)
     for vnode, _ in files:
         stages.table.release(stages.states[vnode])
-        given = {"network": session.network, "recipe": RECIPE, "files": files}
+        given = {"model": session.network, "recipe": RECIPE, "files": files}
         stages.states[vnode] = stages.execute(tasks.Load(vnode=vnode, source=None, training=True, **given)).state
     assert len({stages.table.get(stages.states[vnode]).published[0].packed for vnode, _ in files}) == 1
     assert stages.trained() == Stages(session, ENGINES).trained()
@@ -132,7 +132,7 @@ def test_a_stage_can_lie(task, change):
 def test_an_evaluation_has_the_loss_of_the_oracle_and_counts_hits():
     stages = Stages(session := Session(MODEL), ENGINES)
     (segment,), columns = stages.segments, tuple(stages.rows_of(name, (0, 1, 2, 3)) for name in session.rows)
-    given = {"network": session.network, "recipe": RECIPE, "segment": segment, "states": stages.of(segment.states)}
+    given = {"model": session.network, "recipe": RECIPE, "segment": segment, "states": stages.of(segment.states)}
     given |= {"inputs": columns, "valid_targets": (session.valid,), "step": 0, "microbatch": 0, "first_row": 0}
     done = stages.execute(tasks.Forward(training=False, top_k=32, **given))
     assert (done.saved, done.losses) == (None, (oracle(session).loss(session.rows),))
@@ -141,7 +141,7 @@ def test_an_evaluation_has_the_loss_of_the_oracle_and_counts_hits():
 
 def test_an_update_names_the_hashes_of_the_snapshots():
     stages = Stages(session := Session(MODEL), ENGINES)
-    given = {"network": session.network, "recipe": RECIPE, "states": stages.of(session.adapters)}
+    given = {"model": session.network, "recipe": RECIPE, "states": stages.of(session.adapters)}
     stages.step(1)
     hashes = stages.execute(tasks.Update(step=2, grad_scale=1.0, hashes=True, **given)).hashes
     assert hashes == tuple((v, hashlib.sha256(stages.snapshot()[v]).hexdigest()) for v in session.adapters)

@@ -36,7 +36,7 @@ def test_a_placement_changes_no_bit_of_portable_kernels() -> None:
         "from dcnr.compute.training.environment import prepare\n"
         "prepare(1, portable=True)\n"
         "import numpy as np, dcnr\n"
-        "from dcnr.oracle import Trainer\n"
+        "from dcnr.compute.oracle import Trainer\n"
         "from dcnr.model.recipe.recipe import Recipe\n"
         "graph = dcnr.templates.gpt(layers=3, dim=64, heads=2, vocab=64, context=16, dropout=0.1)\n"
         "tokens = np.random.default_rng(0).integers(0, 64, (16, 17))\n"

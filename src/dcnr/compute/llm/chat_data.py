@@ -37,7 +37,7 @@ class ChatData:
 
 
 class ChatRows:
-    """The examples of one split of a chat dataset, as a :class:`dcnr.oracle.RowSource`."""
+    """The examples of one split of a chat dataset, as a :class:`dcnr.compute.oracle.RowSource`."""
 
     def __init__(self, data: ChatData, split: str) -> None:
         manifest = data.manifest

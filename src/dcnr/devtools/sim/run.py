@@ -138,7 +138,7 @@ def _memoized(solve: Any) -> Any:
     known: dict[Any, Any] = {}
 
     def value(name: str, content: Any) -> Any:
-        if name == "network":
+        if name == "model":
             return content.id, content.rewrites
         return tuple(sorted(content.items())) if isinstance(content, Mapping) else content
 

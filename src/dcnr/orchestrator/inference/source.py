@@ -79,7 +79,7 @@ class ModelSource:
             id=record.id,
             record=record,
             written=written,
-            network=record.computed(written),
+            model=record.computed(written),
             served=record.computed(written, for_serving(record.rewrites)),
             released=None if release is None else release.manifest,
             fixed_privacy=(lambda: PUBLIC_DATA) if release is None else privacy,
