@@ -37,6 +37,8 @@ from dcnr.runtime.transport.grpc.link import chunk_frame, control_frame
 from tests.runtime.transport.peers import beat, frame_of
 
 BASELINE = Path(__file__).parents[3] / "proto" / "baseline.binpb"
+NEVER_SENT = {"Data/PutObject", "ObjectStored", "HeldSnapshot", "SegmentPosition"}
+"""The call and the messages of the baseline that no supported peer uses. They are gone, and have no number to reserve."""
 EXAMPLES = 200
 INTEGERS = (0, 1, -1, 127, 128, 2**31, 2**32, -(2**31) - 1, 2**63 - 1, -(2**63))
 FLOATS = (0.0, -0.0, 1.0, 0.1, -1e-9, 5e-324, 1.7976931348623157e308, math.inf, -math.inf)
@@ -97,22 +99,12 @@ def test_every_message_class_is_known() -> None:
     assert len(declared) > 60
 
 
-RETIRED = {
-    "Adopted": {"positions", "snapshots", "losses", "summaries", "step_close", "step_close_scale"},
-    "Tickets": {"retry"},
-    "ReportAnswer": {"required", "ballot", "interim"},
-    "FollowReplicas": {"validates"},
-    "Replicas": {"validate"},
-}
-"""Fields that nobody sends or reads any more: their numbers stay taken."""
-
-
 def test_the_proto_twins_have_exactly_the_fields() -> None:
     wrong = []
     for message in (Incarnation, *MESSAGE_CLASSES):
         twin = getattr(messages_pb2, message.__name__).DESCRIPTOR
         found = {field.name for field in twin.fields}
-        expected = {field.name for field in dataclasses.fields(message)} | RETIRED.get(message.__name__, set())
+        expected = {field.name for field in dataclasses.fields(message)}
         wrong += [f"{message.__name__}.{name} is in only one of the two" for name in found ^ expected]
         wrong += [
             f"{message.__name__}.{field.name}: bits or range would be lost"
@@ -253,9 +245,38 @@ def test_the_read_rights_in_the_news_for_many_pnodes_are_converted_once() -> Non
     assert [from_proto(to_proto(sent)) for sent in (second, changed)] == [second, changed]
 
 
+def _changes(baseline: descriptor_pb2.FileDescriptorSet, current: descriptor_pb2.FileDescriptorSet) -> set[str]:
+    """The names of what is gone or changed, except the fields whose numbers are reserved now."""
+    reserved = {message.name: message.reserved_range for file in current.file for message in file.message_type}
+    retired = {
+        f"{message.name}.{field.name}"
+        for file in baseline.file
+        for message in file.message_type
+        for field in message.field
+        if any(span.start <= field.number < span.end for span in reserved.get(message.name, ()))
+    }
+    facts = _facts(current)
+    return {
+        name
+        for name, fact in _facts(baseline).items()
+        if facts.get(name) != fact and (name in facts or name not in retired)
+    }
+
+
 def test_nothing_of_the_committed_description_is_gone_or_changed() -> None:
-    baseline = _facts(descriptor_pb2.FileDescriptorSet.FromString(BASELINE.read_bytes()))
-    current = _facts(_described())
-    assert len(baseline) > 300
-    changed = {name: (fact, current.get(name)) for name, fact in baseline.items() if current.get(name) != fact}
-    assert changed == {}, "a peer of an older version would misunderstand; add a new field instead"
+    baseline = descriptor_pb2.FileDescriptorSet.FromString(BASELINE.read_bytes())
+    assert len(_facts(baseline)) > 300
+    changed = {name for name in _changes(baseline, _described()) if name.partition(".")[0] not in NEVER_SENT}
+    assert changed == set(), "a peer of an older version would misunderstand; add a new field instead"
+    assert not NEVER_SENT & _facts(_described()).keys()
+
+
+def test_a_field_may_only_go_if_its_number_is_reserved() -> None:
+    current = _described()
+    heartbeat = next(message for message in current.file[0].message_type if message.name == "Heartbeat")
+    field = heartbeat.field.pop()
+    assert _changes(_described(), current) == {f"Heartbeat.{field.name}"}
+    heartbeat.reserved_range.add(start=field.number, end=field.number + 1)
+    assert _changes(_described(), current) == set()
+    heartbeat.field.add(name=field.name, number=999, type=field.type, label=field.label)
+    assert _changes(_described(), current) == {f"Heartbeat.{field.name}"}

@@ -76,7 +76,7 @@ _CALLS: dict[Access, tuple[str, ...]] = {
     ANYBODY: ("Introduce", "Join"),
     ADMITTED: (
         *("Register", "Link", "Attach", "Accept", "Connect", "DialBack", "Identify"),
-        *("GetObject", "GetRows", "SendObject", "ReadObject", "PutObject", "Locate"),
+        *("GetObject", "GetRows", "SendObject", "ReadObject", "Locate"),
         *("GetStatus", "ListNodes", "ListCredit", "FollowEvents", "ListNetworks", "GetNetwork", "ListReleases"),
         *("QuerySessions", "ReadSession", "FollowSession", "GetDataset", "ListDatasets", "GetAudiences", "GetEvidence"),
         *("Generate", "Forward", "FollowReplicas", "Answer", "ReportAnswer", "CheckFit"),

@@ -13,7 +13,7 @@ from dcnr.protocol.machine import TensorRef
 # Fields that traces omit. The last ones are of no interest in most sessions, whose traces must stay the same.
 _LEFT_OUT = frozenset(
     {"session", "data", "definition", "record", "token", "neighbours", "placement", "network", "recipe", "problem"}
-    | {"relay", "reasons", "secret", "grant", "grants", "limit_bytes", "room_bytes", "session_bytes"}
+    | {"relay", "reasons", "secret", "grant", "limit_bytes", "room_bytes", "session_bytes"}
     | {"contributed", "data_parallel", "shelf_token", "contributing_class", "member_bytes", "member_threads", "shares"}
     | {"portable_class", "portable_gflops", "libraries", "accelerator_gflops", "accelerator_bytes", "kernel_gflops"}
     | {"packed", "packed_from", "replaced"}

@@ -91,8 +91,6 @@ class Exchange(Message):
     unused: tuple[Sha256, ...] = ()
     """Shards that others have sent to this PNode, and that it can delete. Each is listed only once."""
     compare: tuple[Comparison, ...] = ()
-    grants: tuple[str, ...] = ()
-    """Unused: the sender of a shard presents its upload grant itself."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

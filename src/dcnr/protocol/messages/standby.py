@@ -69,8 +69,6 @@ class ReportStandby(Message):
     copying: tuple[HeldCheckpoint, ...] = ()
     wait: bool = False
     """Long polling: the reply comes when a confirmation is wanted, or after ``standby_report_s``."""
-    follows_changes: bool = False
-    """Always true: a standby confirms decisions with :class:`FollowChanges`."""
     copy_of: str = ""
     """Id of the store to whose copy the lag and the age in ``state`` refer; '' = it is not said."""
 

@@ -206,12 +206,7 @@ class Follower:
         while True:
             copying, copy_of = tuple(self._copying.values()), "" if self.source is None else self.source.stores[-1]
             report = m.ReportStandby(
-                state=self.state(),
-                confirmed=confirmed,
-                copying=copying,
-                wait=met,
-                follows_changes=True,
-                copy_of=copy_of,
+                state=self.state(), confirmed=confirmed, copying=copying, wait=met, copy_of=copy_of
             )
             reply: m.StandbyReported = await reports.call(report, self.limits.standby_silence_s)
             for state in (*reply.standbys, self.state()):

@@ -275,7 +275,7 @@ class DataClient:
         return chunk
 
     async def _read(self, address: str, request: Any) -> AsyncGenerator[Any]:
-        """Download an object chunk by chunk. Chunks from a PNode are acknowledged, unless its version lacks ``ReadObject``."""
+        """Download an object chunk by chunk. Chunks from a PNode are acknowledged."""
         if address in self._pnodes:
             acks, begun = DownloadAcks(request), False
             async with self._call(address, "ReadObject", acks.messages()) as (connection, call):
@@ -288,7 +288,8 @@ class DataClient:
                     return
                 except grpc.aio.AioRpcError as error:
                     # INTERNAL is the status of grpc.aio if a call ends during a write, whatever the reason.
-                    if error.code() not in (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.INTERNAL):
+                    # ``GetObject`` writes only once, and so tells the reason.
+                    if error.code() is not grpc.StatusCode.INTERNAL:
                         raise
                     if begun:
                         raise Unreachable(f"{address}: the connection broke during {request.key}") from error
@@ -321,21 +322,17 @@ class DataClient:
         request = services_pb2.GetObject(key=key, token=download.token, signed=signed, start=content.tell())
         size: int | None = None
         url = ""
-        at = 0
         async with _deadline(address, left_s) as deadline, aclosing(self._read(address, request)) as chunks:
             async for chunk in chunks:
                 if size is None:
-                    size, at = chunk.size, chunk.start
+                    size, url = chunk.size, chunk.url if signed else ""
                     if not 0 <= size <= (download.piece.size_bytes if download.piece else self._limits.object_bytes):
                         raise WireError(f"{key}: {size} bytes announced")
-                    if at not in (0, content.tell()):
-                        raise WireError(f"{key}: expected the bytes from {content.tell()}, found those from {at}")
-                    self._extend(deadline, size - at)
-                    url = chunk.url if signed else ""
-                # A peer that does not know the field "start" sends everything again.
-                content.write(chunk.data[max(content.tell() - at, 0) :])
-                at += len(chunk.data)
-                if at > size:
+                    if not url and chunk.start != request.start:
+                        raise WireError(f"{key}: expected bytes from {request.start}, found those from {chunk.start}")
+                    self._extend(deadline, size - chunk.start)
+                content.write(chunk.data)
+                if content.tell() > size:
                     raise WireError(f"{key}: more than the {size} bytes announced")
                 download.progress.reached(content.tell())
         if url and size is not None:

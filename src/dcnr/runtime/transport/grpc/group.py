@@ -28,6 +28,7 @@ from dcnr.runtime.transport.grpc.channel import serialize
 from dcnr.runtime.transport.grpc.dial_back import own_address
 from dcnr.runtime.transport.grpc.generated.group_pb2 import GroupOffer, GroupPiece, GroupWelcome
 from dcnr.runtime.transport.grpc.status import with_privacy_advice
+from dcnr.runtime.transport.grpc.version_gate import HANDSHAKE_FLAGS
 
 _LEADER, _MEMBER = "dcnr.v1.Group", "dcnr.v1.GroupPart"
 _PIECES: dict[str, Any] = {"request_deserializer": GroupPiece.FromString, "response_serializer": serialize}
@@ -126,7 +127,7 @@ class Leader:
                 try:
                     yield GroupWelcome()
                     while (idle := await notes.get()) is not None:
-                        if offer.takes_notes and idle != sent:
+                        if idle != sent:
                             yield GroupWelcome(idle=(sent := idle))
                 finally:
                     lost.cancel()
@@ -234,7 +235,7 @@ def lend(
         gflops=own.gflops,
         kernel_gflops=own.kernel_gflops,
         port=server.add_secure_port(join_address(here, 0), secret.server),
-        takes_notes=True,
+        **HANDSHAKE_FLAGS["GroupOffer"],
     )
     server.start()
     try:

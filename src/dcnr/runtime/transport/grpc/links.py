@@ -33,7 +33,7 @@ from dcnr.runtime.transport.grpc.link import BandwidthLimits, Handshake, Link, P
 from dcnr.runtime.transport.grpc.transport import BROKEN
 from dcnr.runtime.transport.grpc.tunnels import Tunnels
 from dcnr.runtime.transport.grpc.uplink import Uplink
-from dcnr.runtime.transport.grpc.version_gate import check_call
+from dcnr.runtime.transport.grpc.version_gate import HANDSHAKE_FLAGS, check_call
 
 if TYPE_CHECKING:
     from dcnr.runtime.transport.grpc.credentials import Security
@@ -372,10 +372,9 @@ class LinkHub:
             nonce=nonce,
             expected=peer,
             previous=self._previous.get(peer, ""),
-            says_alive=True,  # Only peers of 0.6.0 read these two flags.
-            takes_bundles=True,
             begun=None if begun is None else to_proto(begun.frame),
             begun_bytes=0 if begun is None else begun.offset,
+            **HANDSHAKE_FLAGS["Hello"],
         )
         return link_pb2.Frame(hello=hello).SerializeToString()
 

@@ -23,6 +23,11 @@ from dcnr.runtime.driver.ports import ClientCalls
 _VERSION, _OLDEST = "dcnr-version", "dcnr-oldest-version"
 METADATA = (_VERSION, VERSION), (_OLDEST, OLDEST_VERSION)
 """The gRPC metadata of every call of this program."""
+HANDSHAKE_FLAGS: dict[str, dict[str, Any]] = {
+    "Hello": {"says_alive": True, "takes_bundles": True},
+    "GroupOffer": {"takes_notes": True},
+}
+"""The flags that peers of 0.6.0 read, by message. They are always sent, and never checked."""
 _WITHOUT_METADATA = "0.6.0"
 """The version of a caller that sends none."""
 _INTRODUCTIONS = frozenset({"Introduce", "Join", "DialBack", "Register", "ReportStandby"})

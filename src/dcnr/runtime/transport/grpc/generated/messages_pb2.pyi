@@ -724,7 +724,7 @@ class Neighbour(_message.Message):
     def __init__(self, peer: _Optional[str] = ..., incarnation: _Optional[_Union[Incarnation, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Tickets(_message.Message):
-    __slots__ = ("session", "epoch", "owner", "instance", "network", "definition", "record", "placement", "neighbours", "window", "base_step", "states", "serving", "trained", "results", "rows", "time_to_live_s", "retry", "top_k", "authority", "receipts", "twins", "held_back", "compared", "batched", "contributed", "shelf_token", "model_name", "numeric_class", "preemptible")
+    __slots__ = ("session", "epoch", "owner", "instance", "network", "definition", "record", "placement", "neighbours", "window", "base_step", "states", "serving", "trained", "results", "rows", "time_to_live_s", "top_k", "authority", "receipts", "twins", "held_back", "compared", "batched", "contributed", "shelf_token", "model_name", "numeric_class", "preemptible")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
@@ -742,7 +742,6 @@ class Tickets(_message.Message):
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     TIME_TO_LIVE_S_FIELD_NUMBER: _ClassVar[int]
-    RETRY_FIELD_NUMBER: _ClassVar[int]
     TOP_K_FIELD_NUMBER: _ClassVar[int]
     AUTHORITY_FIELD_NUMBER: _ClassVar[int]
     RECEIPTS_FIELD_NUMBER: _ClassVar[int]
@@ -772,7 +771,6 @@ class Tickets(_message.Message):
     results: _containers.RepeatedCompositeFieldContainer[OutputRef]
     rows: int
     time_to_live_s: float
-    retry: int
     top_k: int
     authority: _containers.RepeatedCompositeFieldContainer[Signed]
     receipts: bool
@@ -785,7 +783,7 @@ class Tickets(_message.Message):
     model_name: str
     numeric_class: str
     preemptible: bool
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., network: _Optional[str] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., neighbours: _Optional[_Iterable[_Union[Neighbour, _Mapping]]] = ..., window: _Optional[int] = ..., base_step: _Optional[int] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., serving: _Optional[bool] = ..., trained: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OutputRef, _Mapping]]] = ..., rows: _Optional[int] = ..., time_to_live_s: _Optional[float] = ..., retry: _Optional[int] = ..., top_k: _Optional[int] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., receipts: _Optional[bool] = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., held_back: _Optional[bool] = ..., compared: _Optional[bool] = ..., batched: _Optional[bool] = ..., contributed: _Optional[bool] = ..., shelf_token: _Optional[str] = ..., model_name: _Optional[str] = ..., numeric_class: _Optional[str] = ..., preemptible: _Optional[bool] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., network: _Optional[str] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., neighbours: _Optional[_Iterable[_Union[Neighbour, _Mapping]]] = ..., window: _Optional[int] = ..., base_step: _Optional[int] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., serving: _Optional[bool] = ..., trained: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OutputRef, _Mapping]]] = ..., rows: _Optional[int] = ..., time_to_live_s: _Optional[float] = ..., top_k: _Optional[int] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., receipts: _Optional[bool] = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., held_back: _Optional[bool] = ..., compared: _Optional[bool] = ..., batched: _Optional[bool] = ..., contributed: _Optional[bool] = ..., shelf_token: _Optional[str] = ..., model_name: _Optional[str] = ..., numeric_class: _Optional[str] = ..., preemptible: _Optional[bool] = ...) -> None: ...
 
 class OutputRef(_message.Message):
     __slots__ = ("vnode", "slot", "last_position")
@@ -1257,57 +1255,25 @@ class Loaded(_message.Message):
     local: int
     def __init__(self, session: _Optional[str] = ..., instance: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., local: _Optional[int] = ...) -> None: ...
 
-class HeldSnapshot(_message.Message):
-    __slots__ = ("step", "vnode", "sha256")
-    STEP_FIELD_NUMBER: _ClassVar[int]
-    VNODE_FIELD_NUMBER: _ClassVar[int]
-    SHA256_FIELD_NUMBER: _ClassVar[int]
-    step: int
-    vnode: str
-    sha256: str
-    def __init__(self, step: _Optional[int] = ..., vnode: _Optional[str] = ..., sha256: _Optional[str] = ...) -> None: ...
-
-class SegmentPosition(_message.Message):
-    __slots__ = ("segment", "step", "microbatch")
-    SEGMENT_FIELD_NUMBER: _ClassVar[int]
-    STEP_FIELD_NUMBER: _ClassVar[int]
-    MICROBATCH_FIELD_NUMBER: _ClassVar[int]
-    segment: int
-    step: int
-    microbatch: int
-    def __init__(self, segment: _Optional[int] = ..., step: _Optional[int] = ..., microbatch: _Optional[int] = ...) -> None: ...
-
 class Adopted(_message.Message):
-    __slots__ = ("session", "epoch", "instance", "versions", "positions", "open_microbatches", "snapshots", "snapshot_at", "losses", "summaries", "step_close", "step_close_scale", "kept_from", "scales")
+    __slots__ = ("session", "epoch", "instance", "versions", "open_microbatches", "snapshot_at", "kept_from", "scales")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
-    POSITIONS_FIELD_NUMBER: _ClassVar[int]
     OPEN_MICROBATCHES_FIELD_NUMBER: _ClassVar[int]
-    SNAPSHOTS_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_AT_FIELD_NUMBER: _ClassVar[int]
-    LOSSES_FIELD_NUMBER: _ClassVar[int]
-    SUMMARIES_FIELD_NUMBER: _ClassVar[int]
-    STEP_CLOSE_FIELD_NUMBER: _ClassVar[int]
-    STEP_CLOSE_SCALE_FIELD_NUMBER: _ClassVar[int]
     KEPT_FROM_FIELD_NUMBER: _ClassVar[int]
     SCALES_FIELD_NUMBER: _ClassVar[int]
     session: str
     epoch: int
     instance: int
     versions: _containers.RepeatedCompositeFieldContainer[VNodeVersion]
-    positions: _containers.RepeatedCompositeFieldContainer[SegmentPosition]
     open_microbatches: _containers.RepeatedCompositeFieldContainer[StepMicrobatch]
-    snapshots: _containers.RepeatedCompositeFieldContainer[HeldSnapshot]
     snapshot_at: int
-    losses: _containers.RepeatedCompositeFieldContainer[Loss]
-    summaries: _containers.RepeatedCompositeFieldContainer[StepSummaries]
-    step_close: int
-    step_close_scale: float
     kept_from: int
     scales: _containers.RepeatedCompositeFieldContainer[StepScale]
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., instance: _Optional[int] = ..., versions: _Optional[_Iterable[_Union[VNodeVersion, _Mapping]]] = ..., positions: _Optional[_Iterable[_Union[SegmentPosition, _Mapping]]] = ..., open_microbatches: _Optional[_Iterable[_Union[StepMicrobatch, _Mapping]]] = ..., snapshots: _Optional[_Iterable[_Union[HeldSnapshot, _Mapping]]] = ..., snapshot_at: _Optional[int] = ..., losses: _Optional[_Iterable[_Union[Loss, _Mapping]]] = ..., summaries: _Optional[_Iterable[_Union[StepSummaries, _Mapping]]] = ..., step_close: _Optional[int] = ..., step_close_scale: _Optional[float] = ..., kept_from: _Optional[int] = ..., scales: _Optional[_Iterable[_Union[StepScale, _Mapping]]] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., instance: _Optional[int] = ..., versions: _Optional[_Iterable[_Union[VNodeVersion, _Mapping]]] = ..., open_microbatches: _Optional[_Iterable[_Union[StepMicrobatch, _Mapping]]] = ..., snapshot_at: _Optional[int] = ..., kept_from: _Optional[int] = ..., scales: _Optional[_Iterable[_Union[StepScale, _Mapping]]] = ...) -> None: ...
 
 class TensorFrame(_message.Message):
     __slots__ = ("session", "edge", "direction", "step", "microbatch", "source_instance", "target_instance", "target_incarnation", "tensor")
@@ -2338,28 +2304,22 @@ class TokenSignature(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., signature: _Optional[bytes] = ..., vocabulary: _Optional[int] = ..., nonce: _Optional[bytes] = ..., sample: _Optional[int] = ..., statements: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ...) -> None: ...
 
 class ReportAnswer(_message.Message):
-    __slots__ = ("receipt", "wait", "required", "ballot", "reporter", "interim", "cache_salt", "privacy", "continues", "reader")
+    __slots__ = ("receipt", "wait", "reporter", "cache_salt", "privacy", "continues", "reader")
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
-    REQUIRED_FIELD_NUMBER: _ClassVar[int]
-    BALLOT_FIELD_NUMBER: _ClassVar[int]
     REPORTER_FIELD_NUMBER: _ClassVar[int]
-    INTERIM_FIELD_NUMBER: _ClassVar[int]
     CACHE_SALT_FIELD_NUMBER: _ClassVar[int]
     PRIVACY_FIELD_NUMBER: _ClassVar[int]
     CONTINUES_FIELD_NUMBER: _ClassVar[int]
     READER_FIELD_NUMBER: _ClassVar[int]
     receipt: Signed
     wait: bool
-    required: bool
-    ballot: str
     reporter: str
-    interim: bool
     cache_salt: str
     privacy: Privacy
     continues: bool
     reader: Reader
-    def __init__(self, receipt: _Optional[_Union[Signed, _Mapping]] = ..., wait: _Optional[bool] = ..., required: _Optional[bool] = ..., ballot: _Optional[str] = ..., reporter: _Optional[str] = ..., interim: _Optional[bool] = ..., cache_salt: _Optional[str] = ..., privacy: _Optional[_Union[Privacy, _Mapping]] = ..., continues: _Optional[bool] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
+    def __init__(self, receipt: _Optional[_Union[Signed, _Mapping]] = ..., wait: _Optional[bool] = ..., reporter: _Optional[str] = ..., cache_salt: _Optional[str] = ..., privacy: _Optional[_Union[Privacy, _Mapping]] = ..., continues: _Optional[bool] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class AnswerReported(_message.Message):
     __slots__ = ("result", "reason")
@@ -2390,13 +2350,12 @@ class AnswerAudited(_message.Message):
     def __init__(self, answer: _Optional[str] = ..., receipt: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class FollowReplicas(_message.Message):
-    __slots__ = ("target", "precision", "avoid", "replicas", "preemptible", "validates", "unreachable", "reporter", "load", "privacies", "reader")
+    __slots__ = ("target", "precision", "avoid", "replicas", "preemptible", "unreachable", "reporter", "load", "privacies", "reader")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     PRECISION_FIELD_NUMBER: _ClassVar[int]
     AVOID_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
     PREEMPTIBLE_FIELD_NUMBER: _ClassVar[int]
-    VALIDATES_FIELD_NUMBER: _ClassVar[int]
     UNREACHABLE_FIELD_NUMBER: _ClassVar[int]
     REPORTER_FIELD_NUMBER: _ClassVar[int]
     LOAD_FIELD_NUMBER: _ClassVar[int]
@@ -2407,13 +2366,12 @@ class FollowReplicas(_message.Message):
     avoid: _containers.RepeatedScalarFieldContainer[str]
     replicas: int
     preemptible: bool
-    validates: bool
     unreachable: _containers.RepeatedScalarFieldContainer[str]
     reporter: str
     load: int
     privacies: _containers.RepeatedCompositeFieldContainer[Privacy]
     reader: Reader
-    def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., preemptible: _Optional[bool] = ..., validates: _Optional[bool] = ..., unreachable: _Optional[_Iterable[str]] = ..., reporter: _Optional[str] = ..., load: _Optional[int] = ..., privacies: _Optional[_Iterable[_Union[Privacy, _Mapping]]] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
+    def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., preemptible: _Optional[bool] = ..., unreachable: _Optional[_Iterable[str]] = ..., reporter: _Optional[str] = ..., load: _Optional[int] = ..., privacies: _Optional[_Iterable[_Union[Privacy, _Mapping]]] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class Privacy(_message.Message):
     __slots__ = ("audience", "person")
@@ -2478,7 +2436,7 @@ class Replica(_message.Message):
     def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: _Optional[bool] = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., later_stages: _Optional[_Iterable[str]] = ..., pipeline: _Optional[bytes] = ..., unaudited: _Optional[str] = ..., gpu: _Optional[_Union[GpuState, _Mapping]] = ..., readers: _Optional[_Iterable[_Union[Reader, _Mapping]]] = ...) -> None: ...
 
 class Replicas(_message.Message):
-    __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted", "unaudited", "validate", "queued", "too_large", "unserved", "person", "changed")
+    __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted", "unaudited", "queued", "too_large", "unserved", "person", "changed")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
@@ -2492,7 +2450,6 @@ class Replicas(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     DISTRUSTED_FIELD_NUMBER: _ClassVar[int]
     UNAUDITED_FIELD_NUMBER: _ClassVar[int]
-    VALIDATE_FIELD_NUMBER: _ClassVar[int]
     QUEUED_FIELD_NUMBER: _ClassVar[int]
     TOO_LARGE_FIELD_NUMBER: _ClassVar[int]
     UNSERVED_FIELD_NUMBER: _ClassVar[int]
@@ -2511,13 +2468,12 @@ class Replicas(_message.Message):
     reason: str
     distrusted: _containers.RepeatedScalarFieldContainer[str]
     unaudited: str
-    validate: bool
     queued: bool
     too_large: bool
     unserved: str
     person: str
     changed: _containers.RepeatedCompositeFieldContainer[ChangedStanding]
-    def __init__(self, target: _Optional[str] = ..., release: _Optional[str] = ..., session: _Optional[str] = ..., step: _Optional[int] = ..., network: _Optional[str] = ..., tokenizer: _Optional[str] = ..., context: _Optional[int] = ..., definition: _Optional[bytes] = ..., description: _Optional[bytes] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., reason: _Optional[str] = ..., distrusted: _Optional[_Iterable[str]] = ..., unaudited: _Optional[str] = ..., validate: _Optional[bool] = ..., queued: _Optional[bool] = ..., too_large: _Optional[bool] = ..., unserved: _Optional[str] = ..., person: _Optional[str] = ..., changed: _Optional[_Iterable[_Union[ChangedStanding, _Mapping]]] = ...) -> None: ...
+    def __init__(self, target: _Optional[str] = ..., release: _Optional[str] = ..., session: _Optional[str] = ..., step: _Optional[int] = ..., network: _Optional[str] = ..., tokenizer: _Optional[str] = ..., context: _Optional[int] = ..., definition: _Optional[bytes] = ..., description: _Optional[bytes] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., reason: _Optional[str] = ..., distrusted: _Optional[_Iterable[str]] = ..., unaudited: _Optional[str] = ..., queued: _Optional[bool] = ..., too_large: _Optional[bool] = ..., unserved: _Optional[str] = ..., person: _Optional[str] = ..., changed: _Optional[_Iterable[_Union[ChangedStanding, _Mapping]]] = ...) -> None: ...
 
 class ValidateSession(_message.Message):
     __slots__ = ("session", "top_k")
@@ -3104,7 +3060,7 @@ class Comparison(_message.Message):
     def __init__(self, number: _Optional[int] = ..., step: _Optional[int] = ..., claimed: _Optional[_Iterable[_Union[Summand, _Mapping]]] = ..., own: _Optional[_Iterable[_Union[Slice, _Mapping]]] = ..., loss: _Optional[float] = ...) -> None: ...
 
 class Exchange(_message.Message):
-    __slots__ = ("session", "epoch", "number", "send", "get", "add", "unused", "compare", "grants")
+    __slots__ = ("session", "epoch", "number", "send", "get", "add", "unused", "compare")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
@@ -3113,7 +3069,6 @@ class Exchange(_message.Message):
     ADD_FIELD_NUMBER: _ClassVar[int]
     UNUSED_FIELD_NUMBER: _ClassVar[int]
     COMPARE_FIELD_NUMBER: _ClassVar[int]
-    GRANTS_FIELD_NUMBER: _ClassVar[int]
     session: str
     epoch: int
     number: int
@@ -3122,8 +3077,7 @@ class Exchange(_message.Message):
     add: _containers.RepeatedCompositeFieldContainer[Addition]
     unused: _containers.RepeatedScalarFieldContainer[str]
     compare: _containers.RepeatedCompositeFieldContainer[Comparison]
-    grants: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., number: _Optional[int] = ..., send: _Optional[_Iterable[_Union[Transfer, _Mapping]]] = ..., get: _Optional[_Iterable[_Union[Transfer, _Mapping]]] = ..., add: _Optional[_Iterable[_Union[Addition, _Mapping]]] = ..., unused: _Optional[_Iterable[str]] = ..., compare: _Optional[_Iterable[_Union[Comparison, _Mapping]]] = ..., grants: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., number: _Optional[int] = ..., send: _Optional[_Iterable[_Union[Transfer, _Mapping]]] = ..., get: _Optional[_Iterable[_Union[Transfer, _Mapping]]] = ..., add: _Optional[_Iterable[_Union[Addition, _Mapping]]] = ..., unused: _Optional[_Iterable[str]] = ..., compare: _Optional[_Iterable[_Union[Comparison, _Mapping]]] = ...) -> None: ...
 
 class Outcome(_message.Message):
     __slots__ = ("number", "failure", "total", "unusable", "distance")
@@ -4046,20 +4000,18 @@ class HeldCheckpoint(_message.Message):
     def __init__(self, session: _Optional[str] = ..., step: _Optional[int] = ...) -> None: ...
 
 class ReportStandby(_message.Message):
-    __slots__ = ("state", "confirmed", "copying", "wait", "follows_changes", "copy_of")
+    __slots__ = ("state", "confirmed", "copying", "wait", "copy_of")
     STATE_FIELD_NUMBER: _ClassVar[int]
     CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     COPYING_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
-    FOLLOWS_CHANGES_FIELD_NUMBER: _ClassVar[int]
     COPY_OF_FIELD_NUMBER: _ClassVar[int]
     state: StandbyState
     confirmed: _containers.RepeatedScalarFieldContainer[str]
     copying: _containers.RepeatedCompositeFieldContainer[HeldCheckpoint]
     wait: bool
-    follows_changes: bool
     copy_of: str
-    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., confirmed: _Optional[_Iterable[str]] = ..., copying: _Optional[_Iterable[_Union[HeldCheckpoint, _Mapping]]] = ..., wait: _Optional[bool] = ..., follows_changes: _Optional[bool] = ..., copy_of: _Optional[str] = ...) -> None: ...
+    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., confirmed: _Optional[_Iterable[str]] = ..., copying: _Optional[_Iterable[_Union[HeldCheckpoint, _Mapping]]] = ..., wait: _Optional[bool] = ..., copy_of: _Optional[str] = ...) -> None: ...
 
 class StandbyReported(_message.Message):
     __slots__ = ("stores", "orchestrators", "standbys", "wanted", "epoch", "own_addresses")

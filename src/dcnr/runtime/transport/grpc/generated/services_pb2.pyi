@@ -76,10 +76,6 @@ class PutChunk(_message.Message):
     data: bytes
     def __init__(self, key: _Optional[str] = ..., token: _Optional[str] = ..., size: _Optional[int] = ..., upload: _Optional[str] = ..., answer: _Optional[bool] = ..., data: _Optional[bytes] = ...) -> None: ...
 
-class ObjectStored(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
-
 class ObjectProgress(_message.Message):
     __slots__ = ("read_bytes", "stored", "error", "reason", "later")
     READ_BYTES_FIELD_NUMBER: _ClassVar[int]
