@@ -1,4 +1,4 @@
-"""All messages between peers in one namespace, as plain dataclasses. ``proto/dcnr/v1`` defines the same in protobuf.
+"""All messages between peers in one namespace, as plain dataclasses. ``tools/generate_stubs.py`` derives their protobuf form.
 
 The codec maps each class to the proto message of the same name, field by field, so names never change. Fields are only ever added;
 sequences are tuples; bytes that grow with a model (definitions, records) are JSON. In names, "network" means a model.

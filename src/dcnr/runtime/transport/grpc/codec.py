@@ -1,8 +1,9 @@
 """Converts messages to protobuf and back, by reflection over the dataclasses.
 
-The proto message of a class has the same name and fields. NewTypes are sent as their base type, ``int`` as int64, ``float``
-as double (which preserves all bits), tuples as repeated fields, and pairs as the small messages of :data:`_PAIRS`. A
-:class:`~dcnr.protocol.machine.TensorRef` is sent as ``Tensor``, without its handle, which is only valid in one process.
+``tools/generate_stubs.py`` gives each class a proto message with the same name and fields. NewTypes are sent as their
+base type, ``int`` as int64, ``float`` as double (which preserves all bits), tuples as repeated fields, and pairs as
+messages with two fields. A :class:`~dcnr.protocol.machine.TensorRef` is sent as ``Tensor``, without its handle, which
+is only valid in one process.
 """
 
 from __future__ import annotations
@@ -25,18 +26,6 @@ from dcnr.protocol import messages
 from dcnr.protocol.machine import Handle, TensorRef
 from dcnr.protocol.messages import Message
 from dcnr.runtime.transport.grpc.generated import messages_pb2
-
-_PAIRS: dict[tuple[str, str], Any] = {
-    ("Adopted", "versions"): messages_pb2.VNodeVersion,
-    ("Adopted", "open_microbatches"): messages_pb2.StepMicrobatch,
-    ("Adopted", "scales"): messages_pb2.StepScale,
-    ("Constraint", "logit_bias"): messages_pb2.TokenBias,
-    ("Work", "compute"): messages_pb2.MicrobatchRange,
-    ("Work", "repeat"): messages_pb2.MicrobatchRange,
-    ("Sum", "microbatches"): messages_pb2.MicrobatchRange,
-    ("Summand", "microbatches"): messages_pb2.MicrobatchRange,
-}
-"""Fields with tuples of pairs: (class, field) to the message whose fields, in order, are the pair."""
 
 _ITEM_BYTES = {"float64": 8, "float32": 4, "bfloat16": 2, "float16": 2, "int64": 8, "int32": 4, "uint8": 1, "bool": 1}
 """Bytes of one element of every dtype that may cross a link."""
@@ -152,7 +141,8 @@ def _item(owner: type[Any], name: str, hint: Any) -> tuple[_Convert, _Convert]:
     if _is_scalar(hint):
         return _identity, _identity
     if typing.get_origin(hint) is tuple:
-        return _pair(_PAIRS[owner.__name__, name])
+        field = getattr(messages_pb2, owner.__name__).DESCRIPTOR.fields_by_name[name]
+        return _pair(getattr(messages_pb2, field.message_type.name))
     if hint is TensorRef:
         return _encode_tensor, decode_tensor
     if _is_enum(hint):
