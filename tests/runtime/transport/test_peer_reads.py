@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+import grpc
 import pytest
 
 from dcnr.base.limits import LIMITS
@@ -48,12 +49,14 @@ class Neighbors:
 
 @pytest.fixture(params=["ReadObject", "GetObject"], autouse=True)
 def either_call(request, monkeypatch) -> None:
-    """A client falls back to ``GetObject`` at a PNode without ``ReadObject``."""
+    """A client falls back to ``GetObject`` if ``ReadObject`` ends without a reason."""
+
+    async def ended(requests, context) -> None:
+        await context.abort(grpc.StatusCode.INTERNAL, "")
+
     if request.param == "GetObject":
         methods = server_module._object_methods
-        monkeypatch.setattr(
-            server_module, "_object_methods", lambda *given: {"GetObject": methods(*given)["GetObject"]}
-        )
+        monkeypatch.setattr(server_module, "_object_methods", lambda *given: methods(*given) | {"ReadObject": ended})
 
 
 @asynccontextmanager
