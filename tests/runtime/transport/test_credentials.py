@@ -37,7 +37,7 @@ from dcnr.runtime.home.charter_files import seal
 from dcnr.runtime.process.joining import client_security
 from dcnr.runtime.transport.grpc import forwarding
 from dcnr.runtime.transport.grpc.client import OrchestratorClient
-from dcnr.runtime.transport.grpc.credentials import Security
+from dcnr.runtime.transport.grpc.credentials import Security, _certificate_at
 from dcnr.runtime.transport.grpc.data_client import DataClient
 from dcnr.runtime.transport.grpc.server import serve
 from dcnr.runtime.transport.grpc.status import from_rpc_error
@@ -447,3 +447,13 @@ def test_a_caller_signs_once_for_each_server_and_again_after_another_admission(t
     security.admission = ()
     assert security._proof(server) != first
     assert security._proof(Sha256("b" * 64)) != security._proof(server)
+
+
+async def test_a_host_whose_addresses_all_refuse_gets_one_plain_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.socket() as first, socket.socket() as second:
+        for deaf in (first, second):
+            deaf.bind(("127.0.0.1", 0))
+        found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", deaf.getsockname()) for deaf in (first, second)]
+        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", AsyncMock(return_value=found))
+        with pytest.raises(ConnectionRefusedError):
+            await _certificate_at("several.invalid:1", "")

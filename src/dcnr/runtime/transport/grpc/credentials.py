@@ -28,7 +28,7 @@ from dcnr.errors import ProtocolError, Refused, Unreachable, WireError
 from dcnr.ids import PeerId, Sha256
 from dcnr.protocol.messages import Descriptor, Introduce, Introduced, Proof, Signed
 from dcnr.runtime.driver.keys import Certificate, fingerprint
-from dcnr.runtime.transport.grpc import happy_eyeballs, proxy, transport
+from dcnr.runtime.transport.grpc import proxy, transport
 from dcnr.runtime.transport.grpc.channel import Channel, Metadata
 from dcnr.runtime.transport.grpc.codec import from_proto, parse, to_proto
 from dcnr.runtime.transport.grpc.forwarding import forwarded_for
@@ -41,6 +41,8 @@ _CALLERS_KEPT = 10_000
 """Most callers whose authentication proofs a server caches as verified. Only members of the community are cached."""
 _PROOF_BYTES = 4096
 """Largest authentication proof that a server accepts in a call's metadata. One with an admission has less than 1 KB."""
+_NEXT_ADDRESS_S = 0.25
+"""Time without an answer after which a host's next address is tried in parallel (Happy Eyeballs, RFC 8305)."""
 _NETWORK_BITS = 64
 """Prefix length by which IPv6 callers are rate-limited: whoever has one address has the whole prefix."""
 _LOCAL = Caller(peer=PeerId(""), key=b"", roles=LOCAL, reader=TRUSTED)
@@ -303,9 +305,18 @@ async def _certificate_at(target: str, http_proxy: str) -> bytes:
         _, writer = await proxy.connect(http_proxy, target)
     else:
         host, _, port = target.rpartition(":")
-        connection = await happy_eyeballs.connect(host.strip("[]"), int(port))
-        # With TLS from the start: a plain stream could swallow the greeting that shows that the server has no TLS.
-        _, writer = await asyncio.open_connection(sock=connection, ssl=context, server_hostname=TLS_NAME)
+        try:
+            # With TLS from the start: a plain stream could swallow the greeting that shows that the server has no TLS.
+            _, writer = await asyncio.open_connection(
+                host.strip("[]"),
+                int(port),
+                ssl=context,
+                server_hostname=TLS_NAME,
+                happy_eyeballs_delay=_NEXT_ADDRESS_S,
+                all_errors=True,
+            )
+        except ExceptionGroup as errors:  # Without ``all_errors``, several addresses give one error without a number.
+            raise errors.exceptions[0] from None
     try:
         if writer.get_extra_info("ssl_object") is None:
             await writer.start_tls(context, server_hostname=TLS_NAME)
