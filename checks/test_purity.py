@@ -3,6 +3,7 @@
 import-linter holds the layers between our own modules but does not see what comes from outside.
 """
 
+import ast
 import json
 import subprocess
 import sys
@@ -60,70 +61,37 @@ ALLOWED = {
     "collections",
     "contextlib",
     "dataclasses",
+    "datetime",
     "enum",
     "functools",
     "hashlib",
     "heapq",
     "hmac",
+    "ipaddress",
     "itertools",
     "json",
     "math",
+    "re",
     "struct",
     "typing",
+    "unicodedata",
 }
+CLOCKS = ("now", "today", "utcnow")
+"""The methods with which the classes of ``datetime`` read the clock."""
 EXTRA = {
     "dcnr.orchestrator.placement.search": {"numpy"},
-    # Which peers are in one network.
-    "dcnr.community.membership.view": {"ipaddress"},
-    "dcnr.community.membership.reachability": {"ipaddress"},
-    # Whether an address is a loopback address.
-    "dcnr.orchestrator.pnodes": {"ipaddress"},
-    # The date in the command that renews a charter.
-    "dcnr.community.trust.expiry": {"datetime"},
     # A substring test as a function.
     "dcnr.reason_codes": {"operator"},
     # The caller's line for its errors.
     "dcnr.model.builder": {"sys"},
-    # The same letters of a name can be spelled in two ways. Messages name options as a shell needs them.
-    "dcnr.model.recipe.columns": {"unicodedata", "shlex"},
+    # Messages name options as a shell needs them.
+    "dcnr.model.recipe.columns": {"shlex"},
     "dcnr.protocol.session.numbering": {"shlex"},
-    # Control characters in a document, and whether its date exists.
-    "dcnr.documents.content.passages": {"re", "datetime"},
-    # Dates and sentences in a document. The word lists are constants that come with the package.
-    "dcnr.documents.language.words": {"re", "tomllib", "importlib"},
-    "dcnr.documents.language.terms": {"re"},
-    "dcnr.documents.language.folding": {"re", "unicodedata"},
-    "dcnr.documents.language.dates": {"re", "datetime"},
-    "dcnr.documents.content.date_order": {"re", "datetime"},
-    "dcnr.documents.content.document_date": {"re", "unicodedata"},
-    "dcnr.documents.language.sentences": {"re"},
-    "dcnr.documents.grounding.injection": {"re"},
-    # The wording of questions, decisions and answers. The prompt spells out a date that it is given.
-    "dcnr.documents.grounding.citations": {"re"},
-    "dcnr.documents.grounding.decisions": {"re"},
-    "dcnr.documents.grounding.prompt": {"re", "datetime"},
-    "dcnr.documents.grounding.intent": {"re"},
-    "dcnr.documents.language.detection": {"re"},
-    "dcnr.documents.language.token_estimate": {"re"},
-    # The numbers of steps, and the Markdown of citations and quoted lists.
-    "dcnr.documents.content.outline": {"re"},
-    "dcnr.documents.grounding.own_words": {"re"},
-    "dcnr.documents.content.quotation": {"re"},
-    "dcnr.documents.content.quoted_text": {"re"},
-    "dcnr.documents.grounding.quoting": {"re", "textwrap"},
-    # Control characters in the instructions.
-    "dcnr.community.trust.charter": {"re"},
-    # Ids in a text.
-    "dcnr.protocol.session.events": {"re"},
-    "dcnr.protocol.session.notices": {"re"},
-    "dcnr.community.membership.names": {"re"},
-    "dcnr.community.people.joining": {"unicodedata"},
-    # When a result was wrong, in words.
-    "dcnr.community.trust.ledger": {"datetime"},
+    # The word lists are constants that come with the package.
+    "dcnr.documents.language.words": {"tomllib", "importlib"},
+    "dcnr.documents.grounding.quoting": {"textwrap"},
     # "Did you mean ...?" in its errors.
     "dcnr.base.name_lists": {"difflib"},
-    "dcnr.base.sizes": {"re"},
-    "dcnr.documents.language.question": {"re"},
     "dcnr.documents.grounding.pointer_prompt": {"string"},
 }
 EXPORTS = {"dcnr.model.builder": ("dcnr.model.io.yaml_file", "dcnr.base.installation", "dcnr.compute.training.module")}
@@ -151,6 +119,31 @@ def test_a_pure_module_imports_only_what_is_allowed() -> None:
         and not name.startswith(EXPORTS.get(module_name(path), ()))
         and (name.split(".")[0] not in ALLOWED | EXTRA.get(module_name(path), set()) or name.startswith("numpy.random"))
     )
+
+
+def clock_calls(path: Path) -> list[tuple[int, str]]:
+    """The lines and names of a file's calls that read the clock through ``datetime``, whatever it is imported as."""
+    nodes = (
+        list(ast.walk(ast.parse(path.read_text()))) if any(name == "datetime" for _, name in code(path).imports) else []
+    )
+    aliases = {node.asname for node in nodes if isinstance(node, ast.alias) and node.name in ("date", "datetime")}
+    clocks = {f"{owner}.{method}" for owner in ("date", "datetime", *aliases) for method in CLOCKS}
+    return [(line, name) for line, name, _ in code(path).calls if ".".join(name.split(".")[-2:]) in clocks]
+
+
+def test_a_pure_module_reads_no_clock() -> None:
+    report(
+        f"{at(path, line)}: found a call of {name}, expected that the time is passed in"
+        for path in pure_files()
+        for line, name in clock_calls(path)
+    )
+
+
+def test_the_check_sees_the_clock(tmp_path: Path) -> None:
+    calls = ["dt.datetime.now", "dt.datetime.utcnow", "Day.today"]
+    lines = ["import datetime as dt", "from datetime import date as Day", *(f"{call}()" for call in calls), "own.now()"]
+    (path := tmp_path / "module.py").write_text("\n".join(lines))
+    assert [name for _, name in clock_calls(path)] == calls
 
 
 def loads(names: tuple[str, ...], statements: list[str]) -> dict[str, str]:
