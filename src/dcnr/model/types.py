@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -230,7 +231,7 @@ def _convert(key: Key, value: ConfigValue) -> ConfigValue:
 
 
 def _integer(value: object, expected: str) -> int:
-    if isinstance(value, str) and len(value) <= 20 and value.removeprefix("-").isdecimal() and value.isascii():
+    if isinstance(value, str) and len(value) <= 20 and re.fullmatch(r"-?[0-9]+", value):
         value = int(value)
     if isinstance(value, float) and value.is_integer():
         value = int(value)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from dcnr.community.trust.signatures import is_hexadecimal
 from dcnr.errors import UsageError
 from dcnr.ids import sha256_of
 
@@ -19,7 +20,6 @@ SECRET_CHARACTERS = 32
 """Length of a join key, and of the secret that is stored with the invite for a copy."""
 _QUOTES = "'\"‘’“”"
 """Quotes that may stay around an invite: cmd.exe passes single ones on, and no shell removes typographic ones."""
-_HEXADECIMAL = frozenset("0123456789abcdef")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,7 +66,7 @@ def parse_invite(text: str) -> Invite:
     community, at, where = place.rpartition("@")
     community = community.lower()
     addresses = tuple(address for address in where.rstrip("/").split(",") if address)
-    if not at or len(community) != _ID_CHARACTERS or set(community) - _HEXADECIMAL:
+    if not at or not is_hexadecimal(community, _ID_CHARACTERS):
         raise UsageError(
             f"the invite is not complete: expected {SCHEME}, {_ID_CHARACTERS} hexadecimal characters, and @HOST:PORT. Copy it again"
         )

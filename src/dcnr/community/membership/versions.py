@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from itertools import takewhile
+import re
 
 from dcnr.community.membership.names import readable
 
+_RELEASE = re.compile(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})")
+
 
 def numbers(version: str) -> tuple[int, ...]:
-    """Returns the major, minor and patch number of a version that a peer has sent, as far as they are plain numbers."""
-    return tuple(map(int, takewhile(str.isdecimal, readable(version).split(".")[:3])))
+    """Returns the major, minor and patch number of a version that a peer has sent; () = it has none."""
+    match = _RELEASE.match(version)
+    return tuple(map(int, match.groups())) if match else ()
 
 
 def too_old(who: str, version: str, *, other: str, oldest: str) -> str:

@@ -7,12 +7,13 @@ They are the names of people and of uploaded files, and the reasons of reviews a
 from __future__ import annotations
 
 import json
+import re
 from contextlib import suppress
 
 from dcnr.community.people.log import DAMAGED, DOCUMENT, LABEL, Entry
-from dcnr.ids import is_sha256, sha256_of
+from dcnr.ids import sha256_of
 
-_OWNER_CHARACTERS = 32
+_ID = re.compile(rf"{LABEL}([0-9a-zA-Z]{{1,32}})-[0-9a-f]{{64}}")
 _PRODUCER = "producer"
 """The owner of the labels that no person has written."""
 _PLACEHOLDER_DIGITS = 8
@@ -72,9 +73,8 @@ def concealed(entry: Entry, salt: str) -> tuple[Entry, bytes]:
 
 def owner_of(label: object) -> str:
     """Returns the id of a label's person; '' = it is not the id of a label."""
-    owner, _, sha256 = str(label).removeprefix(LABEL).partition("-")
-    is_plain = owner.isascii() and owner.isalnum() and len(owner) <= _OWNER_CHARACTERS
-    return owner if str(label).startswith(LABEL) and is_plain and is_sha256(sha256) else ""
+    match = _ID.fullmatch(str(label))
+    return match[1] if match else ""
 
 
 def text_of(label: str, data: bytes | None) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -40,7 +41,7 @@ _UNCONFIRMED = "_unconfirmed"
 
 def is_frozen_name(name: str) -> bool:
     """Whether a dataset has the name of a frozen version."""
-    return name.startswith(f"{DATASET}-v") and name.removeprefix(f"{DATASET}-v").isdecimal()
+    return bool(re.fullmatch(rf"{DATASET}-v\d+", name))
 
 
 def authored(entry: Entry | None, author: Person) -> Entry | None:

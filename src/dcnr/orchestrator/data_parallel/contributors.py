@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 
 from dcnr.base.limits import TORCH_CPU_INDEX
@@ -130,8 +131,7 @@ def _other_class(session: TrainingView, offered: m.Capabilities) -> str:
 
 def _is_requirement(text: str) -> bool:
     """Whether another PNode's text is a version of torch or numpy, and so is safe to show in a command."""
-    name, _, version = text.partition("==")
-    return name in ("torch", "numpy") and len(text) < 32 and text.isascii() and version.replace(".", "").isalnum()
+    return len(text) < 32 and bool(re.fullmatch(r"(torch|numpy)==[0-9a-zA-Z][0-9a-zA-Z.]*", text))
 
 
 def invitation(session: TrainingView, peer: PeerId, numeric_class: str) -> m.Contribute:

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 
-from dcnr.community.membership.identity import is_peer_id
 from dcnr.community.people.log import Entry
 from dcnr.community.people.submissions import Submissions
 from dcnr.community.trust.operators import read_certificate
-from dcnr.orchestrator.community.admissions import is_invite_id
 from dcnr.orchestrator.community.operators import parse_certificate
 from dcnr.protocol.session.release import Release
 
 _ID_CHARACTERS = 12
-_NUMBER_DIGITS = 20
+_KEY = re.compile(r"([0-9a-f]{12}|[0-9a-f]{32}|[0-9a-f]{40})(\.json|[./][0-9]{1,20})?")
+"""Matches the store key of an invite, its slot or a member, without the prefix."""
 _ERASURE = {"": "takes back the request for erasure", "requested": "asks for erasure"}
 _SENTENCES = {
     ("directory", "add"): "{person} is added or confirmed",
@@ -93,18 +93,11 @@ def _about_machines(decision: Entry) -> str:
             certificate = read_certificate(parse_certificate(decision).body)
             change = "trusts" if certificate.until_unix_s else "no longer trusts"
             return f"an operator {change} {certificate.subject[:_ID_CHARACTERS]}"
-        case {"log": "members", "name": str(name), "text": str()} if _is_key(name):
+        case {"log": "members", "name": str(name), "text": str()} if _KEY.fullmatch(name):
             return f"the machine {name[:_ID_CHARACTERS]} joins"
-        case {"log": "invites", "name": str(name), "text": str(text)} if _is_key(name):
+        case {"log": "invites", "name": str(name), "text": str(text)} if _KEY.fullmatch(name):
             invite, is_slot, _ = name.removesuffix(".json").partition("/")
             return f"the invite {invite} is " + (
                 f"used by the machine {text[:_ID_CHARACTERS]}" if is_slot else "created"
             )
     raise ValueError("it is no decision about machines")
-
-
-def _is_key(name: str) -> bool:
-    """Whether a name is the store key of a member, an invite or its slot, without the prefix."""
-    id, separator, rest = name.partition("/" if "/" in name else ".")
-    is_number = rest.isascii() and rest.isdecimal() and len(rest) <= _NUMBER_DIGITS
-    return (is_peer_id(id) or is_invite_id(id)) and (not separator or is_number or name == f"{id}.json")

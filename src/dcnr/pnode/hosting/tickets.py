@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Hashable
 from dataclasses import replace
 from functools import partial
@@ -476,7 +477,7 @@ def _frees_memory_for(dropped: Host) -> SessionId:
 
 def _is_name(session: SessionId) -> bool:
     """Whether a session id is safe as the name of a folder."""
-    return bool(session) and all(c.isascii() and (c.isalnum() or c in "-_") for c in session)
+    return bool(re.fullmatch(r"[0-9a-zA-Z_-]+", session))
 
 
 def _no_acquire(message: m.Adopt) -> str:

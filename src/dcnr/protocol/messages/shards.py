@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.ids import Epoch, SessionId, Sha256
+from dcnr.ids import Epoch, SessionId, Sha256, is_sha256
 from dcnr.protocol.messages.base import Message
 from dcnr.protocol.messages.references import Neighbour
 from dcnr.protocol.ranges import Ranges
@@ -23,7 +23,7 @@ class Slice(Message):
 
     def is_valid(self) -> bool:
         """Whether hash and size are well formed. Other PNodes use the hash as a file name."""
-        return len(self.sha256) == 64 and set(self.sha256) <= set("0123456789abcdef") and self.size_bytes > 0
+        return is_sha256(self.sha256) and self.size_bytes > 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

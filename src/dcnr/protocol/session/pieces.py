@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 
-from dcnr.ids import Sha256, is_sha256
+from dcnr.ids import Sha256
 from dcnr.protocol.session import tokens
 
 _PUBLIC = "/public"
-_DIGITS_MOST = 15
-"""Most digits of an offset or a size in a key, so that their sum is a valid position in a file."""
+_KEY = re.compile(r"releases/pieces/([0-9a-f]{64})/([0-9]{1,15})-([0-9]{1,15})")
+"""A piece's key. Offset and size have so few digits that their sum is a valid position in a file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,12 +32,8 @@ class Piece:
 
 def piece_in(key: str) -> Piece | None:
     """Returns the piece that a key names; ``None`` for a key of another kind."""
-    match key.split("/"):
-        case ["releases", "pieces", sha256, span] if is_sha256(sha256) and span.isascii():
-            offset, _, size = span.partition("-")
-            if all(number.isdecimal() and len(number) <= _DIGITS_MOST for number in (offset, size)):
-                return Piece(sha256=Sha256(sha256), offset=int(offset), size_bytes=int(size))
-    return None
+    match = _KEY.fullmatch(key)
+    return Piece(sha256=Sha256(match[1]), offset=int(match[2]), size_bytes=int(match[3])) if match else None
 
 
 def cut(sha256: Sha256, size_bytes: int, piece_bytes: int) -> list[Piece]:
