@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import io
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-
-from dcnr.cli.show.progress import progress_bar
 
 ENDLESS = """
 import signal, sys, tempfile, threading
@@ -82,26 +79,3 @@ def test_interrupted_work_deletes_its_temporary_files(tmp_path: Path, program: s
     assert child.returncode == 130
     assert not list(scratch.iterdir())
     assert text.exists() == (program is ENDLESS), "the other one deletes it at its end"
-
-
-class Terminal(io.StringIO):
-    def isatty(self) -> bool:
-        return True
-
-
-def test_a_terminal_shows_progress(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("TERM", "xterm")
-    monkeypatch.setattr(sys, "stderr", Terminal())
-    with progress_bar() as show:
-        assert show is not None
-        show("reading", 5, 10)
-        show("tokenizing", 3_000_000, 12_000_000)
-    shown = sys.stderr.getvalue()  # type: ignore[attr-defined]
-    assert "tokenizing" in shown
-    assert "3.0/12.0 MB" in shown
-
-
-def test_a_pipe_shows_none(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sys, "stderr", io.StringIO())
-    with progress_bar() as show:
-        assert show is None

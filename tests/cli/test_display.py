@@ -14,7 +14,6 @@ from typer.testing import CliRunner
 
 from dcnr.cli.main import app
 from dcnr.cli.show.display import follow
-from dcnr.cli.show.progress import progress_bar
 from dcnr.client.description import EventFormatter, Meter
 from dcnr.client.validation import Validation
 from dcnr.community.trust.recomputation import RecomputationVerdict
@@ -299,18 +298,3 @@ def test_the_time_left_follows_from_the_steps_that_are_new(
     shown = capsys.readouterr().out
     assert "10 tokens/s" in shown
     assert "20 s left" in shown
-
-
-def test_a_bar_follows_a_total_that_changes(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """As when the weights of a checkpoint are copied without the optimizer's state."""
-    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
-    monkeypatch.setenv("TERM", "xterm")
-    monkeypatch.setenv("TTY_COMPATIBLE", "1")
-    monkeypatch.setenv("COLUMNS", "200")
-    with progress_bar() as show:
-        assert show is not None
-        show("copying", 0, 3000)
-        show("copying", 1000, 1000)
-    assert "1.0/1.0 kB" in capsys.readouterr().err

@@ -28,10 +28,13 @@ def test_a_notebook_trains_with_a_progress_bar() -> None:
     cells = [nbformat.v4.new_code_cell(source) for source in CELLS]
     notebook = nbformat.v4.new_notebook(cells=cells)
     nbclient.NotebookClient(notebook, timeout=100, kernel_name="python3").execute()
-    texts = [[output.data["text/plain"] for output in cell.outputs] for cell in cells]
-    assert texts[0][0].startswith("network at 127.0.0.1:")
-    assert texts[1][0].endswith(" of model 'line': 20 steps>")
-    assert texts[2][0].startswith("finished 20 steps, loss ")
-    assert texts[2][1].startswith("Finished(step=20, loss=")
-    assert '<progress value="20" max="20"' in cells[2].outputs[0].data["text/html"]
-    assert texts[3:] == [["((20,), True, True)"], ["(2, 1)"], []]
+    results = [[output.data["text/plain"] for output in cell.outputs if "data" in output] for cell in cells]
+    printed = ["".join(output.get("text", "") for output in cell.outputs) for cell in cells]
+    assert printed[0].splitlines()[-1].startswith("network at 127.0.0.1:")
+    assert results[1][0].endswith(" of model 'line': 20 steps>")
+    assert "| step 0 of 20" in printed[2]
+    assert printed[2].splitlines()[-1].startswith("finished 20 steps, loss ")
+    assert results[2][0].startswith("Finished(step=20, loss=")
+    assert results[3:] == [["((20,), True, True)"], ["(2, 1)"], []]
+    assert printed[3:] == ["", "", ""]
+    assert "Warning" not in "".join(printed)

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.base.platform.durable import open_file
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.base.platform.shell import quote
 from dcnr.cli import takeover_files
 from dcnr.cli.connection import find_network, standby_address
 from dcnr.cli.identity import open_identity, own_key
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, printable, say, size, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.community.membership.invite import Invite
 from dcnr.errors import Refused, Unreachable, UsageError
 from dcnr.runtime.process.state import standby_home

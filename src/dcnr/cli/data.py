@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli import data_export
 from dcnr.cli.connection import open_client
 from dcnr.cli.flags import headings
@@ -23,7 +24,6 @@ from dcnr.cli.show.output import (
     size,
     warn,
 )
-from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
 from dcnr.runtime.home.addresses import parse_names
 

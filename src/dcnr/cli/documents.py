@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import find_network, open_client
 from dcnr.cli.documents_add import add, consequences, delete_search_index, name_namesakes, name_outdated, read_origins
 from dcnr.cli.documents_encoder import encoder
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import agrees, moment, print_json, print_result, print_table, size, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import InvalidData, Refused, UnknownName, UsageError
 from dcnr.runtime.process.state import state_folder
 
@@ -309,8 +309,7 @@ def search(
             deadline = time.monotonic() + _ENCODING_S
             with progress_bar(in_bytes=False) as progress:
                 while library.encoding and (wait or time.monotonic() < deadline):
-                    if progress:
-                        progress("Encoding", *library.progress)
+                    progress("Encoding", *library.progress)
                     await asyncio.sleep(_PROGRESS_S)
             sources = await library.search(" ".join(words), limit)
             if library.notice:

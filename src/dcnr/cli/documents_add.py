@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import open_client
 from dcnr.cli.documents_encoder import offer_encoder, offer_larger_encoder
 from dcnr.cli.examples import corrections_note
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import agrees, moment, print_result, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import InvalidData, UnknownName
 from dcnr.runtime.process.state import state_folder
 
@@ -67,8 +67,7 @@ def add(
         try:
             files = run.named_files(paths)
             for done, (path, name) in enumerate(files.items()):
-                if progress:
-                    progress("Reading", done, len(files))
+                progress("Reading", done, len(files))
                 run.add(path, name, is_given=path in paths)
             run.report_missing([path for path in paths if path.is_dir()], prune=prune)
         finally:

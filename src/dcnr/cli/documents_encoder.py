@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.base.platform import files
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import open_client
 from dcnr.cli.hub import ask
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
 from dcnr.cli.show.output import print_result, size, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.documents.encoder_pieces import SMALL_FIRST_PIECE
 from dcnr.errors import DCNRError, UsageError
 from dcnr.runtime.process.state import state_folder

@@ -9,12 +9,12 @@ from typing import Annotated
 import typer
 
 from dcnr.base.limits import LIMITS
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import find_network, open_client
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import DataFromOption, JsonOption, NetworkOption, YesOption
 from dcnr.cli.parsing import parse_columns
 from dcnr.cli.show.output import print_json, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
 
 SAMPLES_MOST = 100

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -14,9 +15,9 @@ from textwrap import indent
 from typing import Any
 
 from dcnr.base.platform.loop_thread import LoopThread
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.gateway import open_keys
 from dcnr.cli.show.output import print_table, printable, say, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.client.evaluation.documents import Questioner
 from dcnr.client.evaluation.grading import RELATED, RESULTS, RIGHT, WRONG
 from dcnr.client.evaluation.matching import declines
@@ -39,7 +40,7 @@ def measure(network: str, model: str, precision: str, questions: Sequence[tuple[
     answers: list[dict[str, Any]] = []
     warn_once = cache(warn)
     with _own_gateway(network, model, precision) as questioner, progress_bar(in_bytes=False) as bar:
-        progress = bar or (lambda doing, done, total: warn_once(doing))
+        progress = bar if sys.stderr.isatty() else lambda doing, done, total: warn_once(doing)
         state = questioner.prepare(progress)
         for number, (question, expected) in enumerate(questions):
             progress(f"asking {model}", number, len(questions))

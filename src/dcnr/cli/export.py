@@ -18,10 +18,10 @@ import typer
 from dcnr.base import platform
 from dcnr.base.installation import extra_command
 from dcnr.base.platform.durable import remove, replacing
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import print_result, size, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
 
 if TYPE_CHECKING:

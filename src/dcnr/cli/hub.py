@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
 from dcnr.cli.release import release_facts, warn_of_old_import
 from dcnr.cli.show.output import EXIT_FAILURE, agrees, number, print_result, print_understood, size, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import Unavailable, UnknownName, UsageError
 from dcnr.model.graph import Definition
 

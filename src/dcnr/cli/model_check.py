@@ -10,10 +10,10 @@ from typing import Annotated, Any
 
 import typer
 
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.hub import RevisionOption, ask
 from dcnr.cli.options import JsonOption, YesOption
 from dcnr.cli.show.output import EXIT_FAILURE, print_fields, print_json, size
-from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import Unavailable, UnknownName, UsageError
 
 _ONLY_INT8 = (
@@ -53,7 +53,7 @@ def check(
     folder, backend = _folder(source, revision, yes), chosen_backend(DEFAULT_FORMAT.name, serving_threads(0))
     model = read_pretrained(folder, context_most=tokens)
     with progress_bar(in_bytes=False) as progress:
-        results = compare(folder, model, backend, progress or (lambda *_: None))
+        results = compare(folder, model, backend, progress)
     facts = {
         "model": model.origin.get("hub", "a local folder"),
         "revision": model.origin.get("revision", "not known"),

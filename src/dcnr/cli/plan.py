@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import open_client
 from dcnr.cli.flags import headings, training_flags
 from dcnr.cli.options import (
@@ -27,7 +28,6 @@ from dcnr.cli.options import (
 from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns
 from dcnr.cli.show.output import Verbose, print_json
 from dcnr.cli.show.plan import print_pipeline, print_session
-from dcnr.cli.show.progress import progress_bar
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NoCapacity, UsageError
 from dcnr.model.lora import implied_lora

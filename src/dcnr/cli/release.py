@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_fields, print_json, print_result, print_table, say, size, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.model.recipe.recipe import NOT_REPEATABLE
 
 if TYPE_CHECKING:

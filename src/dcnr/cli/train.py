@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import open_client
 from dcnr.cli.flags import TRAINING, headings, training_flags
 from dcnr.cli.hub import with_hub
@@ -29,7 +30,6 @@ from dcnr.cli.options import (
 from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns, read_model
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import print_json, say, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.cli.vote import open_after_training
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.base.platform.shell import quote
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_fields, print_json, say, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.community.people.votes import QUOTA
 from dcnr.errors import Refused
 

@@ -31,7 +31,7 @@ class LocalClient:
         self._pnodes = pnodes
         self._progress = progress
         self._starting: list[str] = []
-        self._update: Update = lambda done, total, text: None
+        self._update: Update = lambda text, done, total: None
         self._network = LocalNetwork(self._home, pnodes, on_start=self._tell, **options)
         self._client: Client | None = None
 
@@ -39,10 +39,10 @@ class LocalClient:
         """Start the network without a ``with`` block, as in a notebook, until :meth:`stop`. A second call returns the same client."""
         if self._client is not None:
             return self._client
-        with progress_bar(self._progress) as self._update:
+        with progress_bar(status=True, enabled=self._progress) as self._update:
             self._network.start()
             what = f"{self._pnodes} PNode{'s' if self._pnodes != 1 else ''}"
-            self._update(1, 1, f"network at {self._network.address}: {what}, home {self._home}")
+            self._update(f"network at {self._network.address}: {what}, home {self._home}", 1, 1)
         try:
             self._client = Client(self._network.address, self._toolkit)
         except BaseException:
@@ -72,4 +72,4 @@ class LocalClient:
         else:
             self._starting.append(child.name)
         ready = sum(other.ready for other in self._network.children)
-        self._update(ready, 1 + self._pnodes, f"starting {', '.join(self._starting)}" if self._starting else "")
+        self._update(f"starting {', '.join(self._starting)}" if self._starting else "", ready, 1 + self._pnodes)

@@ -6,9 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 
-from dcnr.base.platform.progress_bar import (
-    progress_bar,
-)
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.client.description import EventFormatter, Meter
 from dcnr.protocol.session.events import SessionEvent, StepDone
 
@@ -18,8 +16,8 @@ def session_bar(steps: int, step: int, enabled: bool = True, done: int = 0) -> I
     """Yields a function that feeds a session's events to a progress bar. ``done`` steps are finished, of which this client knows ``step``."""
     meter, teller = Meter(steps, done), EventFormatter()
     meter.step = step
-    with progress_bar(enabled) as update:
-        update(step, steps, f"step {step} of {steps}")
+    with progress_bar(status=True, enabled=enabled) as update:
+        update(f"step {step} of {steps}", step, steps)
 
         def take(event: SessionEvent) -> None:
             meter.take(event)
@@ -29,6 +27,6 @@ def session_bar(steps: int, step: int, enabled: bool = True, done: int = 0) -> I
                 left = "" if left_s is None else f"  {timedelta(seconds=round(left_s))} left"
                 lines = [f"step {event.step} of {steps}  {meter.figures()}{left}"]
             if lines:
-                update(meter.step, steps, lines[-1])
+                update(lines[-1], meter.step, steps)
 
         yield take

@@ -197,8 +197,8 @@ def _restore(restore: Restore, given: dict[str, str], accept_terms: bool) -> Non
     """Makes this machine's home from a backup, unless an earlier run has. Nothing is written to it before all is checked."""
     import asyncio
 
+    from dcnr.base.platform.progress_bar import progress_bar
     from dcnr.cli.founding.restoring import answers_in
-    from dcnr.cli.show.progress import progress_bar
     from dcnr.orchestrator.process.backup import verify
 
     if others := [option for option in given if option not in ("name", *_PLACE_OPTIONS)]:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from dcnr.base.platform.durable import remove, sync_folder
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.base.platform.shell import quote
 from dcnr.cli import takeover_files
 from dcnr.cli.backup import completeness
@@ -21,7 +22,6 @@ from dcnr.cli.founding import questions
 from dcnr.cli.founding.record import RESTORED, Record, charter_file, folder
 from dcnr.cli.identity import open_identity, own_key
 from dcnr.cli.show.output import printable, say, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.cli.show.standbys import ADVISED, advise_on_replaced
 from dcnr.community.membership.identity import peer_of
 from dcnr.community.membership.reachability import has_domain

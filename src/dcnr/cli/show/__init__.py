@@ -1,1 +1,1 @@
-"""Output of commands: tables, JSON, progress bars and log files."""
+"""Output of commands: tables, JSON and log files."""

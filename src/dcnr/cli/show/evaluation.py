@@ -8,9 +8,9 @@ from dataclasses import asdict, replace
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.base.platform.shell import quote
 from dcnr.cli.show.output import print_fields, print_json, print_table, say, warn
-from dcnr.cli.show.progress import progress_bar
 from dcnr.community.people.submissions import DATASET
 from dcnr.errors import DCNRError
 from dcnr.model.recipe.dataset import Manifest

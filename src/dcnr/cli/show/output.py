@@ -14,6 +14,7 @@ import typer
 
 from dcnr.base.installation import explaining_torch
 from dcnr.base.platform import processes
+from dcnr.base.platform.progress_bar import bars_hidden
 from dcnr.base.platform.terminal import escape_controls, strip_controls
 from dcnr.base.sizes import duration as duration
 from dcnr.base.sizes import size as size
@@ -51,18 +52,21 @@ def out() -> Console:
     return Console(highlight=False, soft_wrap=False, markup=False)
 
 
+@bars_hidden()
 def say(line: str) -> None:
     """Prints one line on standard output, unstyled, never wrapped, and with control characters escaped."""
     sys.stdout.write(escape_controls(line) + "\n")
     sys.stdout.flush()
 
 
+@bars_hidden()
 def warn(line: str) -> None:
     """Prints one line on standard error, with control characters escaped."""
     sys.stderr.write(escape_controls(line) + "\n")
     sys.stderr.flush()
 
 
+@bars_hidden()
 def agrees(question: str) -> bool:
     """Asks a yes-or-no question on standard error, because standard output is for the result. Only ``y`` and ``yes`` agree."""
     sys.stderr.write(f"{printable(question)} [y/N] ")
@@ -95,6 +99,7 @@ def printable(text: str) -> str:
     return text if text.isprintable() else repr(text)[1:-1]
 
 
+@bars_hidden()
 def print_table(columns: Iterable[str], rows: Iterable[Iterable[object]], brief: int | None = None) -> None:
     """Prints a plain table; without ``--verbose``, only its first ``brief`` columns. On a terminal, long cells are wrapped to fit its
     width, unless there are more than :data:`FOLDED_MOST` rows, which would take seconds."""

@@ -82,16 +82,16 @@ def finetune(
         adapter_bytes(files.model, recipe.lora, files, files.tokenizer) + len(files.tokenizer) + _SMALL_FILES_BYTES
     )
     with _reserved_space(folder, needed_bytes):
-        update(0, recipe.steps, "loading the weights")
+        update("loading the weights", 0, recipe.steps)
         trainer = Trainer(files.model, recipe, ChatRows(data, "train"), engines=int8_engines(threads))
         trainer.load_weights(_StateObjects(files))
         trainer.spare_bytes = int(_ACTIVATIONS_SHARE * available_bytes())
         losses = _train(trainer, update)
     _save_or_rescue(partial(_save, trainer, files, data), folder)
     summary = f"step {recipe.steps} of {recipe.steps}  loss {losses[-1]:.4f}"
-    update(recipe.steps, recipe.steps, f"{summary}  validating")
+    update(f"{summary}  validating", recipe.steps, recipe.steps)
     validation_loss = _mean_loss(trainer, ChatRows(data, "validation"))
-    update(recipe.steps, recipe.steps, f"{summary}  saved")
+    update(f"{summary}  saved", recipe.steps, recipe.steps)
     return FinetuneOutput(path=folder, losses=losses, validation_loss=validation_loss, recipe=recipe)
 
 
@@ -135,14 +135,14 @@ def _reserved_space(folder: Path, size_bytes: int) -> ExitStack:
 
 def _train(trainer: Trainer, update: Update) -> list[float]:
     steps, started_at, losses = trainer.recipe.steps, time.monotonic(), []
-    update(0, steps, f"step 0 of {steps}")
+    update(f"step 0 of {steps}", 0, steps)
     for step in range(1, steps + 1):
         loss = trainer.step().loss
         if not math.isfinite(loss):
             raise ComputeError(f"the loss of step {step} is {loss}: lower the learning rate")
         losses.append(loss)
         left_s = (time.monotonic() - started_at) / step * (steps - step)
-        update(step, steps, f"step {step} of {steps}  loss {loss:.4f}  {timedelta(seconds=round(left_s))} left")
+        update(f"step {step} of {steps}  loss {loss:.4f}  {timedelta(seconds=round(left_s))} left", step, steps)
     return losses
 
 

@@ -29,12 +29,13 @@ class Generation:
         """Waits for all completions, and returns the output of each request."""
         texts = [dict.fromkeys(range(count), TextChunk()) for count in self._unfinished]
         done, total = 0, sum(self._unfinished)
-        with progress_bar(show_progress and total > 1) as update, closing(self._chunks()) as chunks:
+        bar = progress_bar(status=True, enabled=show_progress and total > 1)
+        with bar as update, closing(self._chunks()) as chunks:
             for number, index, chunk in chunks:
                 texts[number][index] = texts[number][index].merged(chunk)
                 if chunk.finish:
                     done += 1
-                update(done, total, f"{done} of {total} completions")
+                update(f"{done} of {total} completions", done, total)
         return [self._output(number, whole) for number, whole in enumerate(texts)]
 
     def deltas(self) -> Generator[RequestOutput]:

@@ -251,7 +251,7 @@ class LLM:
         # In another thread, because it starts an event loop, which a notebook's thread cannot.
         examples = self._loop.run(in_background(read, None))
         folder = Path(output_dir).expanduser().absolute()
-        with progress_bar(use_tqdm) as update:
+        with progress_bar(status=True, enabled=use_tqdm) as update:
             return finetune(self._files, examples, chosen, folder, self._threads, update)
 
     def _prepare(self, bodies: Sequence[Mapping[str, Any]], params: Params, adapter: Adapter) -> Generation:

@@ -12,7 +12,7 @@ from dcnr.base.json_documents import field_values
 from dcnr.base.limits import LIMITS
 from dcnr.base.platform.allocator import return_freed_memory
 from dcnr.base.platform.available_memory import available_bytes
-from dcnr.base.platform.progress_bar import lazy_progress_bar
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.compute.completions.outputs import TokenChunk
 from dcnr.compute.completions.request import CompletionParams
 from dcnr.compute.completions.sandboxes.chat_templates import ChatTemplates
@@ -91,7 +91,7 @@ class ModelLoader:
         # Caching merged weights would take the size of the model for each adapter.
         merged = files.lora is not None and not files.unmerged and not written.gguf
         folder = None if merged else packed_folder(written.definition.name, files.base.paths, files.version)
-        with files.weight_files() as weights, ThreadPoolExecutor(1) as beside, lazy_progress_bar() as update:
+        with files.weight_files() as weights, ThreadPoolExecutor(1) as beside, progress_bar(in_bytes=False) as update:
             # The checksum of the packed weights releases the GIL, so the tokenizer loads meanwhile.
             reading = beside.submit(load_tokenizer, files.tokenizer)
             settings: dict[str, Any] = {
@@ -105,7 +105,7 @@ class ModelLoader:
                 "packed_folder": folder,
             }
             runner = load(
-                written, settings, backend, lambda share: update(round(100 * share), 100, "packing the weights")
+                written, settings, backend, lambda share: update("packing the weights", round(100 * share), 100)
             )
         tokenizer = reading.result()
         runner = replace(runner, vocabulary=min(runner.vocabulary, tokenizer.vocab))

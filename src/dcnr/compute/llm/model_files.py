@@ -10,7 +10,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dcnr.base.platform.progress_bar import Update, lazy_progress_bar
+from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.compute.formats import hub
 from dcnr.compute.formats.adapter_config import ADAPTER_CONFIG
 from dcnr.compute.formats.adapters import AdapterFolder, is_adapter
@@ -166,8 +166,7 @@ def _absolute(name: ModelName) -> str | Path:
 
 def _read(name: ModelName, revision: str) -> Folder | AdapterFolder | GgufImport:
     found = resolved(locate(_absolute(name), revision))
-    with lazy_progress_bar() as update:
-        on_progress = partial(_show_download, update)
+    with progress_bar() as on_progress:
         if not isinstance(found, GgufSource):
             return read_folder(found, None, on_progress)
         from dcnr.compute.formats.gguf.importing import read_gguf  # It needs the optional package gguf.
@@ -178,7 +177,3 @@ def _read(name: ModelName, revision: str) -> Folder | AdapterFolder | GgufImport
             hub.download(found.on_hub, on_progress)
             found = on_hub(found.on_hub)
         return read_gguf(found)
-
-
-def _show_download(update: Update, activity: str, done_bytes: int, total_bytes: int) -> None:
-    update(done_bytes, total_bytes, f"{activity}: {done_bytes >> 20:,} of {total_bytes >> 20:,} MiB")
