@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from typing import Any
@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from dcnr.base.limits import LIMITS, Limits
-from dcnr.errors import Unreachable, WireError
+from dcnr.errors import WireError
 from dcnr.ids import DatasetId, PeerId, SessionId, Sha256
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.data_service.pacer import Pacer
@@ -50,9 +50,10 @@ def slow_line(megabits: float) -> Iterator[str]:
 
 
 @asynccontextmanager
-async def serving(data: Data, limits: Limits = LIMITS) -> AsyncIterator[str]:
+async def serving(data: Data, limits: Limits = LIMITS, *, as_pnode: bool = False) -> AsyncIterator[str]:
     hub = Peer("a", limits=limits).hub
-    server = await serve("127.0.0.1:0", hub, None, data)
+    services = (None, data) if as_pnode else (data,)
+    server = await serve("127.0.0.1:0", hub, None, *services)
     try:
         yield server.address
     finally:
@@ -122,30 +123,10 @@ class Paced(Data):
             yield data[start : start + (1 << 16)]
 
 
-@pytest.fixture
-def released(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
-    """Makes servers ignore where a download should start, like those that do not know the field."""
-    methods = server_module._object_methods
-
-    def old(*details: Any) -> dict[str, Any]:
-        made = methods(*details)
-
-        def get_object(request: Any, context: Any) -> Any:
-            request.ClearField("start")
-            return made["GetObject"](request, context)
-
-        return made | {"GetObject": get_object}
-
-    return lambda: monkeypatch.setattr(server_module, "_object_methods", old)
-
-
 @pytest.mark.trial
 @pytest.mark.parametrize("given", [False, True])
-@pytest.mark.parametrize("old", [False, True])
-def test_a_download_continues_after_its_time(given: bool, old: bool, released: Callable[[], None]) -> None:
+def test_a_download_continues_after_its_time(given: bool) -> None:
     """``given``: from a PNode whose address is given."""
-    if old:
-        released()
 
     async def work() -> None:
         data = Paced()
@@ -153,7 +134,7 @@ def test_a_download_continues_after_its_time(given: bool, old: bool, released: C
         digest = add(data, state)
         limits = replace(QUICK, transfer_timeout_s=1.0)
         async with (
-            serving(data) as address,
+            serving(data, as_pnode=given) as address,
             Proxy(int(address.rpartition(":")[2]), [Fault(down=6 << 20)]) as proxy,
             DataClient(f"127.0.0.1:{proxy.port}", limits=limits) as client,
         ):
@@ -161,7 +142,7 @@ def test_a_download_continues_after_its_time(given: bool, old: bool, released: C
             assert await client.get_object(PeerId("p"), SessionId("s"), digest, "token", at) == state
         first, second = data.starts
         assert first == 0
-        assert second == 0 if old else 5 << 20 < second < 6 << 20
+        assert 5 << 20 < second < 6 << 20
 
     run(work())
 
@@ -183,8 +164,21 @@ def test_rows_are_read_again_after_their_time() -> None:
         run(work())
 
 
-async def test_a_download_that_always_breaks_at_the_same_place_ends(released: Callable[[], None]) -> None:
-    released()
+async def test_a_download_that_does_not_continue_where_it_was_asked_to_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    methods = server_module._object_methods
+
+    def from_the_start(*details: Any) -> dict[str, Any]:
+        made = methods(*details)
+
+        def get_object(request: Any, context: Any) -> Any:
+            request.ClearField("start")
+            return made["GetObject"](request, context)
+
+        return made | {"GetObject": get_object}
+
+    monkeypatch.setattr(server_module, "_object_methods", from_the_start)
     data = Data()
     digest = add(data, noise(2 << 20).tobytes())
     limits = replace(QUICK, transfer_timeout_s=1.0)
@@ -194,7 +188,7 @@ async def test_a_download_that_always_breaks_at_the_same_place_ends(released: Ca
         Proxy(int(address.rpartition(":")[2]), faults) as proxy,
         DataClient(f"127.0.0.1:{proxy.port}", limits=limits) as client,
     ):
-        with pytest.raises(Unreachable):
+        with pytest.raises(WireError, match="found those from 0"):
             await client.get_object(PeerId("p"), SessionId("s"), digest, "token")
 
 

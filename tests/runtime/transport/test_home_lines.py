@@ -13,7 +13,6 @@ import pytest
 from dcnr.base.limits import LIMITS
 from dcnr.errors import Unreachable
 from dcnr.ids import PeerId, SessionId, Sha256
-from dcnr.runtime.transport.grpc import server as server_module
 from dcnr.runtime.transport.grpc.data_client import DataClient
 from dcnr.runtime.transport.grpc.downloads import serve_read
 from dcnr.runtime.transport.grpc.generated import services_pb2
@@ -64,13 +63,6 @@ async def test_a_failed_download_continues_when_it_is_repeated_at_the_same_pnode
             await client.get_object(*ASKED, f"127.0.0.1:{proxy.port}")
         assert await client.get_object(PeerId(holder), *ASKED[1:], address) == DATA
     assert (shelf.starts[-1] > 0) == (holder == "p")
-
-
-async def test_a_released_pnode_is_read_as_it_knows_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    methods = server_module._object_methods
-    monkeypatch.setattr(server_module, "_object_methods", lambda *details: methods(*details[:3]))
-    async with storing(Holding(), LIMITS) as (address, _), DataClient("") as client:
-        assert await client.get_object(*ASKED, address) == DATA
 
 
 async def test_the_oldest_interrupted_uploads_make_room() -> None:

@@ -1,4 +1,4 @@
-"""Links over lines that are slow, break or fall silent, and with peers of the released version."""
+"""Links over lines that are slow, break or fall silent."""
 
 from __future__ import annotations
 
@@ -226,9 +226,6 @@ async def test_only_control_frames_come_in_pieces(inside: link_pb2.Frame) -> Non
         await a.hub._links[b.id]._stream.write(link_pb2.Frame(piece=piece).SerializeToString())
         await a.events.count("down", 1)
         assert "malformed frame: a frame of kind" in a.events.kinds("down")[0][2]
-
-
-# --- peers of the released version -------------------------------------------------------------------------
 
 
 # --- uploads -----------------------------------------------------------------------------------------------

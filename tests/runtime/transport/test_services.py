@@ -174,10 +174,11 @@ class Service:
 
 
 @asynccontextmanager
-async def serving() -> AsyncIterator[Service]:
+async def serving(*, as_pnode: bool = False) -> AsyncIterator[Service]:
     calls, data = Calls(), Data()
     hub = Peer("a").hub
-    server = await serve("127.0.0.1:0", hub, calls, data)
+    services = (None, None, data) if as_pnode else (calls, data)
+    server = await serve("127.0.0.1:0", hub, *services)
     try:
         yield Service(calls=calls, data=data, server=server)
     finally:
@@ -536,7 +537,7 @@ async def test_a_full_store_is_told_to_a_client_at_once_and_waited_for_by_a_pnod
 
 
 async def test_the_connection_to_a_pnode_that_nobody_asks_any_more_is_closed() -> None:
-    async with serving() as service:
+    async with serving(as_pnode=True) as service:
         host, _, port = service.address.rpartition(":")
         other = f"{'localhost' if host == '127.0.0.1' else host}:{port}"  # A second address of the same service.
         assert other != service.address
