@@ -70,6 +70,6 @@ def _bar_class() -> Any:
     """tqdm's bar, without its monitor thread and its multiprocessing lock, which would both outlive it."""
     with warnings.catch_warnings(action="ignore"):  # In a notebook without ipywidgets, tqdm warns and draws text.
         from tqdm.auto import tqdm
-        from tqdm.std import TqdmDefaultWriteLock
+        from tqdm.std import TqdmDefaultWriteLock  # type: ignore[attr-defined]
 
     return type("Bar", (tqdm,), {"monitor_interval": 0, "_lock": TqdmDefaultWriteLock.th_lock})

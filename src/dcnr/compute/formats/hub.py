@@ -478,7 +478,8 @@ def _receive(model: OnHub, file: File, arriving: _ProgressWriter) -> None:
     from huggingface_hub.utils.tqdm import silent_tqdm
 
     url = hf_hub_url(model.name, file.name, revision=model.revision)
-    get = partial(http_get, url, arriving, tqdm_class=silent_tqdm)  # ``arriving`` reports the progress.
+    # ``arriving`` reports the progress.
+    get = partial(http_get, url, arriving, tqdm_class=silent_tqdm)  # type: ignore[arg-type]
     if file.size_bytes <= constants.MAX_HTTP_DOWNLOAD_SIZE:
         get(resume_size=arriving.tell(), headers=build_hf_headers(), expected_size=file.size_bytes or None)
         return
