@@ -85,7 +85,7 @@ def test_states_cross_a_slow_line_side_by_side(megabits: float, count: int, size
         states = [noise(size + number).tobytes() for number in range(count)]
         digests = [add(data, state) for state in states]
         async with serving(data, FIFTH) as address, DataClient(address, limits=FIFTH, http_proxy=proxy) as client:
-            asked = [client.get_object(PeerId("p"), SessionId("s"), digest, "token", address) for digest in digests]
+            asked = [client.get_object(PeerId("p"), SessionId("s"), digest, "token") for digest in digests]
             assert await asyncio.gather(*asked) == states
 
     with slow_line(megabits) as proxy:

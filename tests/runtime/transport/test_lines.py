@@ -477,7 +477,7 @@ async def test_a_download_may_take_the_time_of_its_bytes(slow: str, kind: str) -
     limits = replace(LIMITS, transfer_timeout_s=2.5)
     async with DataClient(server.address, table, limits, http_proxy=f"http://b@{slow}") as client:
         if kind == "object":
-            got = await client.get_object(PeerId("p"), SessionId("s"), digest, "token", server.address)
+            got = await client.get_object(PeerId("p"), SessionId("s"), digest, "token")
             assert got == value.tobytes()
         else:
             rows = (0, 1)
