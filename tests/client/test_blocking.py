@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import itertools
 import socket
@@ -15,6 +16,7 @@ import grpc
 import pytest
 
 from dcnr.base.platform.loop_thread import LoopThread
+from dcnr.base.platform.windows import waits as windows_waits
 from dcnr.errors import UsageError
 
 IDLE = grpc.ChannelConnectivity.IDLE
@@ -161,8 +163,8 @@ def test_a_forked_process_is_told_why_no_client_works() -> None:
 
 
 @pytest.mark.timeout(20)
-def test_a_call_ends_although_its_loop_has_missed_a_wake_up(monkeypatch):
-    monkeypatch.setattr("dcnr.base.platform.processes.WAIT_SLICE_S", 0.05)  # As on Windows.
+def test_on_windows_a_call_ends_although_its_loop_has_missed_a_wake_up(monkeypatch):
+    monkeypatch.setattr("dcnr.base.platform.loop_thread.waits", windows_waits)
 
     async def miss_a_wake_up():
         loop = asyncio.get_running_loop()
@@ -174,5 +176,22 @@ def test_a_call_ends_although_its_loop_has_missed_a_wake_up(monkeypatch):
     thread = LoopThread()
     try:
         assert thread.run(miss_a_wake_up()) == "done"
+    finally:
+        thread.stop()
+
+
+@pytest.mark.timeout(20)
+def test_on_windows_ctrl_c_interrupts_a_call(monkeypatch):
+    monkeypatch.setattr("dcnr.base.platform.loop_thread.waits", windows_waits)
+
+    async def hang():
+        await asyncio.sleep(0.05)
+        _thread.interrupt_main()  # Like Ctrl-C on Windows, it does not end a wait for a lock.
+        await asyncio.Event().wait()
+
+    thread = LoopThread()
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            thread.run(hang())
     finally:
         thread.stop()

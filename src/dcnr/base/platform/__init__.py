@@ -7,8 +7,8 @@ Elsewhere, a lint rule refuses ``fcntl``, ``resource``, signals, ``exec`` and th
 import sys
 
 if sys.platform == "win32":
-    from dcnr.base.platform.windows import files, machine, memory, processes, sandbox, sleep, sockets
+    from dcnr.base.platform.windows import files, machine, memory, processes, sandbox, sleep, sockets, waits
 else:
-    from dcnr.base.platform.posix import files, machine, memory, processes, sandbox, sleep, sockets
+    from dcnr.base.platform.posix import files, machine, memory, processes, sandbox, sleep, sockets, waits
 
-__all__ = ["files", "machine", "memory", "processes", "sandbox", "sleep", "sockets"]
+__all__ = ["files", "machine", "memory", "processes", "sandbox", "sleep", "sockets", "waits"]

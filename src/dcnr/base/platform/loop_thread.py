@@ -10,11 +10,10 @@ import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
-from contextlib import suppress
 from functools import partial
 from typing import Any, ClassVar
 
-from dcnr.base.platform import processes
+from dcnr.base.platform import waits
 from dcnr.errors import UsageError
 
 
@@ -67,15 +66,7 @@ class _Call[T]:
 
     def result(self, loop: asyncio.AbstractEventLoop) -> T:
         """Waits for the coroutine's result. It is called outside of the loop."""
-        while True:
-            try:
-                outcome = self._outcome.get(timeout=processes.WAIT_SLICE_S)
-            except queue.Empty:
-                # Under Wine, the Proactor loop can miss a wake-up from another thread. Without a timer it would then sleep for ever.
-                with suppress(RuntimeError):  # The loop is closed.
-                    loop.call_soon_threadsafe(lambda: None)
-                continue
-            return outcome.result()
+        return waits.take(self._outcome, loop).result()
 
 
 class LoopThread:

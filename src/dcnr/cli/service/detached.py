@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
-from dcnr.base.platform import processes
+from dcnr.base.platform import processes, waits
 from dcnr.base.platform.durable import open_file
 from dcnr.cli.service.definition import RESTART_S, STOP_S, THIS_VERSION, Service, load
 from dcnr.cli.show.output import EXIT_USAGE
@@ -98,7 +98,7 @@ def watch(file: Path) -> None:
         reader = threading.Thread(target=record, args=(child.stdout,), daemon=True)
         reader.start()
         while reader.is_alive():
-            reader.join(processes.WAIT_SLICE_S)
+            reader.join(waits.WAIT_SLICE_S)
         code = child.wait()
         if stopping or code in (0, EXIT_USAGE, 128 + processes.TERMINATE, -processes.TERMINATE):
             return

@@ -20,8 +20,6 @@ assert sys.platform != "win32"  # mypy skips the rest on Windows.
 
 KILL, TERMINATE = int(signal.SIGKILL), int(signal.SIGTERM)
 """Numbers of SIGKILL and SIGTERM. The exit code of a child that a signal has ended is minus its number."""
-WAIT_SLICE_S: float | None = None
-"""Timeout with which the main thread must repeat a wait for a lock to notice Ctrl-C; ``None`` = signals interrupt such waits."""
 _PR_SET_PDEATHSIG = 1  # Of linux/prctl.h.
 _NICENESS = 10
 """Niceness with which a process or thread gets a tenth of a contended CPU."""

@@ -17,7 +17,7 @@ from ctypes.wintypes import BOOL, HANDLE, UINT
 from functools import cache
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from dcnr.base.platform.windows import jobs, stop_requests
+from dcnr.base.platform.windows import jobs, stop_requests, waits
 from dcnr.base.platform.windows.api import function
 
 if TYPE_CHECKING:
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 assert sys.platform == "win32"  # mypy skips the rest on other systems.
 
 KILL, TERMINATE = 9, int(signal.SIGTERM)
-WAIT_SLICE_S: float | None = 0.2
 _SUCCESSOR_BYTES = 1 << 20
 """Size of the shared memory in which a program names its successor: enough for Windows' longest command line and a large environment."""
 _PID_BYTES = 4
@@ -203,7 +202,7 @@ def replace(command: Sequence[str], environment: Mapping[str, str] | None = None
         on_stop(pass_on, interrupt=False)
         while child.poll() is None:
             with suppress(subprocess.TimeoutExpired):
-                child.wait(WAIT_SLICE_S)
+                child.wait(waits.WAIT_SLICE_S)
         successor = json.loads(memory[: memory.find(b"\n", 0)])
         if successor is None or stopping:
             _winapi.ExitProcess(child.returncode)  # os._exit refuses the codes of crashes.
