@@ -1,4 +1,4 @@
-"""Finds tables without a full grid of rules by the alignment of their text, and tells them from lists and columns of prose."""
+"""Finds tables without a full grid of rules by the alignment of their text, and tells them from lists and prose."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _HEADER_LINES = 3
 _DOUBT = Table([], [], [], uncertain=True)
 _PROSE_WORDS = 4
 _PROSE_EM = 9
-"""Least width of a line of prose."""
+"""Minimum width of a line of prose."""
 _PROSE_LINES = 7
 _PARAGRAPH_LINES = 3
 _ROW_DISTANCE_EM = 4
@@ -42,7 +42,7 @@ _MISFIT_SHARE = 0.25
 
 
 def aligned_tables(lines: list[Line], rules: list[Rule], continued: list[_Column]) -> Iterator[Table]:
-    """Yields tables. One without rows only names a doubt. ``continued``: the columns of a table that ends the previous page."""
+    """Yields tables; one without rows is a doubt. ``continued``: the columns of the table that ends the page before."""
     for flow in _flows(lines):
         rows = by_baseline(flow)
         start = done = 0
@@ -74,7 +74,7 @@ def _flows(lines: list[Line]) -> list[list[Span]]:
         runs[-1] += line
     flows = runs[:1]
     for before, run in pairwise(runs):
-        beside = [one for one in before if one.baseline <= run[0].baseline + one.size]
+        beside = [span for span in before if span.baseline <= run[0].baseline + span.size]
         prose_lines = max(sum(map(_is_prose, beside)), sum(map(_is_prose, run[:_PROSE_LINES])))
         if prose_lines >= _PROSE_LINES or (_is_paragraph(beside) and _is_paragraph(run)):
             flows.append(run)
@@ -92,7 +92,7 @@ def _has_columns(line: Line) -> bool:
     if len(line) < 2 or (len(line) == 2 and _ITEM.fullmatch(line[0].text)):
         return False
     gaps = [right.left - left.right for left, right in pairwise(line)]
-    is_justified = len(gaps) > 1 and max(gaps) - min(gaps) < 1 and any(one.text.islower() for one in line)
+    is_justified = len(gaps) > 1 and max(gaps) - min(gaps) < 1 and any(span.text.islower() for span in line)
     return line[0].bold or not is_justified
 
 
@@ -132,7 +132,7 @@ def _end(lines: list[Line], start: int) -> int:
         is_first_column = line[0].left < widest[0].right
         is_staggered = index + 1 < len(lines) and _distance(line, lines[index + 1]) < _LEADING_EM[0]
         if len(line) > 1:
-            is_header = all(one.bold and not re.search(r"\d", one.text) for one in line)
+            is_header = all(span.bold and not re.search(r"\d", span.text) for span in line)
             neighbors = lines[index - 1], *lines[index + 1 : index + 2]
             names_group = all(_is_indented(neighbor, line) for neighbor in neighbors)
             if is_header and not names_group and index > start + 1 and not any(cell.bold for cell in lines[end - 1]):
@@ -158,7 +158,7 @@ def _end(lines: list[Line], start: int) -> int:
 
 
 def _columns(lines: list[Line], known: list[_Column] | None = None) -> list[_Column]:
-    """Returns the extents of columns. The fullest lines come first, so that a merged cell does not join two columns."""
+    """Returns the extents of columns. The fullest lines come first, so that a merged cell joins no two columns."""
     columns = list(known or [])
     for line in sorted(lines, key=len, reverse=True):
         for span in line:
@@ -172,7 +172,7 @@ def _columns(lines: list[Line], known: list[_Column] | None = None) -> list[_Col
 
 
 def _under_headers(columns: list[_Column], rows: list[list[Span]]) -> list[_Column]:
-    """Joins a column that has only a header with a neighbor that has none, as happens if they are aligned differently."""
+    """Joins a column that has only a header with a neighbor that has none, as when they are aligned differently."""
     head = {at for span in rows[0] for at in _touched(span, columns)}
     body = {min(_touched(span, columns), default=0) for row in rows[1:] for span in row}
     if len(head) != len(body):
@@ -188,45 +188,65 @@ def _under_headers(columns: list[_Column], rows: list[list[Span]]) -> list[_Colu
 
 
 def _table(lines: list[Line], rules: list[Rule], continued: list[_Column]) -> Table | None:
+    """Reads lines as a table; ``None`` = they are none. ``continued``: the columns of a table that they may go on."""
     spans = [span for line in lines for span in line]
-    places = [_touched(span, continued) for span in spans]
-    if any(len(one) != 1 for one in places) or len({one[0] for one in places}) < max(map(len, lines)):
-        continued = []
+    continued = continued if _fits(lines, continued) else []
     columns = _columns(lines, continued)
     if len(columns) < 2 or (not continued and sum(len(line) > 1 for line in lines) < 2):
         return None
     records = _rows(lines, columns, rules)
     if not continued:
         columns = _under_headers(columns, records)
-    members = [[one for one in spans if _touched(one, columns) == [at]] for at in range(len(columns))]
-    content = [column for column in members if not all(_ITEM.fullmatch(one.text) for one in column)]
+    members = [[span for span in spans if _touched(span, columns) == [at]] for at in range(len(columns))]
+    content = [column for column in members if not all(_ITEM.fullmatch(span.text) for span in column)]
     if content and all(map(_is_running_text, content)):
         is_interleaved = len(content) == len(members) > 1 and sum(map(len, members)) == len(spans)
         return Table([[cell(column)] for column in members], spans, []) if is_interleaved else None
-    misfits = len(spans) - sum(_aligned(column) for column in members)
-    gaps = [(right.left - left.right) / left.size for line in lines for left, right in pairwise(line)]
-    if misfits > _MISFIT_SHARE * len(spans) + (len(lines[0]) if median(gaps) > _WIDE_GAP_EM else 0):
-        is_tabular = sum(len(line) > 2 for line in lines) > 1 and median(gaps) > _WIDE_GAP_EM
+    if _is_misaligned(lines, members):
+        is_tabular = sum(len(line) > 2 for line in lines) > 1 and _has_wide_gaps(lines)
         return _DOUBT if is_tabular else None
-    is_list = any(len(column) > 1 and all(_BULLET.fullmatch(one.text) for one in column) for column in members)
-    if len(columns) < 2 or is_list:
+    if len(columns) < 2 or _is_list(members):
         return _DOUBT if len(content) > 2 or (content and members[-1] not in content) else None
     edges = [left if is_left_aligned(own) else None for (left, _), own in zip(columns, members, strict=True)]
     rows = [_cells(row, columns, edges) for row in records]
-    is_merged = any(one.columns > 1 for row in rows for one in row if sum(bool(other.text) for other in row) > 1)
-    is_unnamed = len(columns) > 2 and not continued and not all(one.text for one in rows[0][1:])
-    return Table(rows, spans, columns, uncertain=is_merged or is_unnamed)
+    is_unnamed = len(columns) > 2 and not continued and not all(header.text for header in rows[0][1:])
+    return Table(rows, spans, columns, uncertain=is_unnamed or any(map(_has_merged_cell, rows)))
+
+
+def _fits(lines: list[Line], columns: list[_Column]) -> bool:
+    """Whether each span lies in exactly one of the columns, and they use as many as the fullest line has spans."""
+    places = [_touched(span, columns) for line in lines for span in line]
+    return all(len(place) == 1 for place in places) and len({place[0] for place in places}) >= max(map(len, lines))
+
+
+def _is_misaligned(lines: list[Line], members: list[list[Span]]) -> bool:
+    """Whether too many spans align with no other one of their column. With wide gaps, a header need not align."""
+    spans = sum(map(len, lines))
+    return spans - sum(map(_aligned, members)) > _MISFIT_SHARE * spans + (len(lines[0]) if _has_wide_gaps(lines) else 0)
+
+
+def _has_wide_gaps(lines: list[Line]) -> bool:
+    gaps = ((right.left - left.right) / left.size for line in lines for left, right in pairwise(line))
+    return median(gaps) > _WIDE_GAP_EM
+
+
+def _is_list(members: list[list[Span]]) -> bool:
+    return any(len(column) > 1 and all(_BULLET.fullmatch(span.text) for span in column) for column in members)
+
+
+def _has_merged_cell(row: list[Cell]) -> bool:
+    return sum(bool(entry.text) for entry in row) > 1 and any(entry.columns > 1 for entry in row)
 
 
 def _is_running_text(column: list[Span]) -> bool:
-    is_wrapped = any(one.text[:1].isalpha() and not one.text[0].isupper() for one in column)
+    is_wrapped = any(span.text[:1].isalpha() and not span.text[0].isupper() for span in column)
     return is_wrapped and sum(map(_is_prose, column)) >= len(column) / 2
 
 
 def _aligned(column: list[Span]) -> int:
     """Returns how many spans share their left edge, right edge or center with another one of their column."""
     aligned: set[int] = set()
-    for edges in zip(*((one.left, one.right, one.center[0]) for one in column), strict=True):
+    for edges in zip(*((span.left, span.right, span.center[0]) for span in column), strict=True):
         for first, second in pairwise(sorted(range(len(edges)), key=edges.__getitem__)):
             if edges[second] - edges[first] < _ALIGNMENT_POINTS:
                 aligned |= {first, second}
@@ -242,16 +262,16 @@ def _rows(lines: list[Line], columns: list[_Column], rules: list[Rule]) -> list[
         else:
             bands.append(line)
     pairs = list(pairwise(bands))
-    rules = [one for one in rules if one.start < columns[-2][1] and one.end > columns[-1][0]]
+    rules = [rule for rule in rules if rule.start < columns[-2][1] and rule.end > columns[-1][0]]
     ruled = [bool(between(rules, below[0].center[1], above[-1].baseline)) for above, below in pairs]
-    keyed = [len(below) > 1 and min(one.left for one in below) < columns[0][1] for _, below in pairs]
+    keyed = [len(below) > 1 and min(span.left for span in below) < columns[0][1] for _, below in pairs]
     distances = [_distance(*pair) for pair in pairs]
-    usual = median_high([one for one, key in zip(distances, keyed, strict=True) if key] or [0])
+    usual = median_high([distance for distance, key in zip(distances, keyed, strict=True) if key] or [0])
     has_ruled_rows = sum(ruled) > max(1, sum(keyed) * 2 / 3)
     rows = [list(bands[0])]
     for (above, line), has_rule, has_key, distance in zip(pairs, ruled, keyed, distances, strict=True):
         is_tight = distance < _TIGHT_SHARE * usual and not (has_key and min(len(line), len(above)) >= len(columns))
-        goes_on = all(one.text[:1].islower() or one.text.startswith("(") for one in line)
+        goes_on = all(span.text[:1].islower() or span.text.startswith("(") for span in line)
         is_rest = not has_key and (goes_on or (len(line) == 1 and line[0].left > columns[0][1]))
         is_wrapped = distance < _LEADING_EM[1] and (is_tight or is_rest)
         if has_rule or not (is_wrapped or (has_ruled_rows and not has_key)):
