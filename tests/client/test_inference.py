@@ -20,7 +20,7 @@ from dcnr.community.trust.readers import TRUSTED_DATA
 from dcnr.compute.completions.outputs import TokenChunk
 from dcnr.compute.completions.request import CompletionParams
 from dcnr.errors import NoCapacity, Refused, Unavailable, UnknownName, Unreachable, UsageError
-from dcnr.gateway.text_models import CachedGenerator, TextModel, TextModels
+from dcnr.gateway.text_models import CachedGenerator, ModelClient, TextModel, TextModels
 from dcnr.ids import NetworkId, PeerId, SessionId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
@@ -403,8 +403,8 @@ async def test_a_gateway_keeps_current_loaded_while_there_are_people_and_it_cann
     )
     async with network.client(replace(QUICK, serving_poll_s=0.0, serving_retry_s=0.0)) as client:
         keeping = asyncio.create_task(TextModels(client, None).keep_current_loaded())
-        for people, preempts, following in ((0, True, 0), (1, False, 0), (1, True, 1), (0, True, 0), (1, True, 1)):
-            network.answers[m.ListPersonalKeys] = m.PersonList(people=(person,) * people, url="", preempts=preempts)
+        for people, following in ((0, 0), (1, 1), (0, 0), (1, 1)):
+            network.answers[m.ListPersonalKeys] = m.PersonList(people=(person,) * people, url="")
             for _ in range(10):
                 await news()
             assert network.following == following
@@ -428,7 +428,7 @@ async def test_simultaneous_first_requests_load_the_tokenizer_once(tmp_path: Pat
     assert len(downloads) == 1
 
 
-async def test_a_gateway_forgets_the_models_that_nobody_asks_any_more(tmp_path: Path) -> None:
+async def test_a_gateway_closes_the_clients_that_it_has_not_used_lately(tmp_path: Path, monkeypatch) -> None:
     data = (small_qwen3.write(tmp_path / "model") / "tokenizer.json").read_bytes()
 
     class WithTokenizer(Network):
@@ -439,13 +439,21 @@ async def test_a_gateway_forgets_the_models_that_nobody_asks_any_more(tmp_path: 
     network.tell(replica("a"), tokenizer=hashlib.sha256(data).hexdigest())
     async with network.client(replace(QUICK, serving_ttl_s=0.0)) as client, TextModels(client, None) as models:
         await models.keep_loaded("kept")
-        for name in ("v1", "lied", "v2", "v3"):
-            await models.model(name)
-            if name == "lied":
-                models._answers[name]._replicas.reject(replica("b"))
-            for _ in range(10):
-                await news()
-        assert list(models._answers) == ["kept", "lied", "v3"]
+        await models.model("lied")
+        lied = models._clients["lied"].answers.replicas
+        lied.reject(replica("b"))
+        params = CompletionParams(prompt=PROMPT, max_tokens=8)
+        async with aclosing((await models.model("asked")).stream(params)) as chunks:
+            await anext(chunks)
+            await models.model("v1")
+            assert (await models.model("lied")).generator.client.answers.replicas is lied
+            monkeypatch.setattr("dcnr.gateway.text_models.REJECTED_S", -1.0)
+            await asyncio.sleep(0.05)  # Longer than a tick of the loop's clock.
+            await models.model("v2")
+            assert list(models._clients) == ["kept", "asked", "v2"]
+        await asyncio.sleep(0.05)
+        await models.model("v3")
+        assert list(models._clients) == ["kept", "v3"]
 
 
 async def test_running_answers_finish_with_the_old_weights() -> None:
@@ -691,7 +699,7 @@ async def test_a_load_that_fails_again_and_again_ends_the_request_with_its_reaso
 async def test_only_a_patient_request_outlasts_a_slow_download_and_only_while_that_goes_on(loads: bool) -> None:
     network = Network(replica("a", state="loading", progress=0.1))
     async with network.client(replace(QUICK, client_patience_s=0.2)) as net, net.answers("it") as answers:
-        generator = CachedGenerator(answers=answers, model=await answers.model())
+        generator = CachedGenerator(client=ModelClient(answers), model=await answers.model())
         model = TextModel(templates=None, tokenizer=None, release=None, generator=generator, context=40)
         params = CompletionParams(prompt=PROMPT, max_tokens=8, sampling=m.Sampling(), seed=3, patient=True)
 

@@ -96,11 +96,6 @@ class Answers:
         """The subscription to the model's replicas."""
         return self._replicas
 
-    @property
-    def idle(self) -> bool:
-        """Whether this client can be dropped: it has no subscription and no rejected replica to remember."""
-        return not (self._replicas.in_use or self._replicas.has_rejected)
-
     async def fits(self, tokens: int) -> bool:
         """Whether KV-cached replicas can generate a sequence of this many tokens: see :func:`choose_generator`."""
         return await choose_generator(self, tokens=tokens) is not None

@@ -24,7 +24,7 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.session.release import Release
 from dcnr.reason_codes import code_of
 
-_REJECTED_S = 600.0
+REJECTED_S = 600.0
 """Time for which a client excludes a replica after a wrong signature. It ends, because a broken call to the orchestrator can look alike."""
 
 
@@ -198,16 +198,6 @@ class ReplicaTracker:
             await asyncio.wait(tasks)
 
     @property
-    def in_use(self) -> bool:
-        """Whether a block of :meth:`used` runs, or has ended within ``serving_ttl_s``."""
-        return self._task is not None
-
-    @property
-    def has_rejected(self) -> bool:
-        """Whether a replica was rejected, which only this tracker knows."""
-        return bool(self._still_rejected())
-
-    @property
     def context(self) -> int:
         """The longest context of the ready and loading replicas, in tokens; 0 = none is known."""
         return max((replica.context for replica in (*self.ready, *self.loading)), default=0)
@@ -275,7 +265,7 @@ class ReplicaTracker:
         now, before = asyncio.get_running_loop().time(), self._privacies()
         self._announced = {known: until for known, until in self._announced.items() if until > now}
         self._announced |= dict.fromkeys(wanted, now + self._client.limits.serving_ttl_s)
-        if self.in_use and self._privacies() != before:
+        if self._task is not None and self._privacies() != before:
             self._subscribe_again()
 
     def _privacies(self) -> tuple[Privacy, ...]:
@@ -294,7 +284,7 @@ class ReplicaTracker:
 
     def reject(self, replica: m.Replica) -> None:
         """Excludes a replica that has not signed correctly. In a pipeline, any stage may be at fault, so its PNodes stay usable."""
-        until = asyncio.get_running_loop().time() + _REJECTED_S
+        until = asyncio.get_running_loop().time() + REJECTED_S
         self._rejected[replica.serving if replica.pipeline else replica.peer] = until
         if self._task is not None:
             self.avoid(replica.peer)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import ExitStack, aclosing, nullcontext, suppress
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from contextlib import ExitStack, aclosing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from typing import Self
 
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
-from dcnr.client.replicas import ReplicaTracker, ServedModel, analysed, expected_context
+from dcnr.client.replicas import REJECTED_S, ReplicaTracker, ServedModel, analysed, expected_context
 from dcnr.client.route_probes import probe_routes
 from dcnr.community.trust.readers import TRUSTED_DATA, Audience, Privacy
 from dcnr.compute.completions.outputs import TokenChunk
@@ -45,22 +45,41 @@ from dcnr.protocol.session.release import CURRENT, ReleaseInfo
 logger = logging.getLogger(__name__)
 
 
+@dataclass(slots=True)
+class ModelClient:
+    """The inference client of a model name, and how recently the gateway has used it."""
+
+    answers: Answers
+    users: int = 0
+    used_at: float = 0.0
+    """Event loop time at which the last use has ended."""
+
+    @contextmanager
+    def used(self) -> Iterator[Answers]:
+        self.users += 1
+        try:
+            yield self.answers
+        finally:
+            self.users, self.used_at = self.users - 1, asyncio.get_running_loop().time()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CachedGenerator:
     """Generates tokens for the gateway on a model's replicas, which use a KV cache."""
 
-    answers: Answers
+    client: ModelClient
     model: ServedModel
 
     async def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
-        # Another release may have been promoted while the prompt was made, with another tokenizer or template.
-        if _text_format(await self.answers.model()) != _text_format(self.model):
-            raise Unavailable(
-                f"{self.model.name!r} has just become another model: ask again", reason_code="model_changed"
-            )
-        async with aclosing(self.answers.generate(params)) as chunks:
-            async for chunk in chunks:
-                yield chunk
+        with self.client.used() as answers:  # The audits of a response end with its stream.
+            # Another release may have been promoted while the prompt was made, with another tokenizer or template.
+            if _text_format(await answers.model()) != _text_format(self.model):
+                raise Unavailable(
+                    f"{self.model.name!r} has just become another model: ask again", reason_code="model_changed"
+                )
+            async with aclosing(answers.generate(params)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
 
 
 def _text_format(model: ServedModel) -> tuple[object, ...]:
@@ -118,7 +137,7 @@ class TextModel(ChatModel):
     def serving(self) -> ServingState:
         if isinstance(self.generator, UncachedGenerator):
             return ServingState()
-        replicas, model = self.generator.answers.replicas, self.generator.model
+        replicas, model = self.generator.client.answers.replicas, self.generator.model
         known = replicas.readable(self.privacy)
         loading = [replica for replica in known if replica.state == "loading"]
         return ServingState(
@@ -140,7 +159,7 @@ class TextModel(ChatModel):
     def with_privacy(self, privacy: Privacy) -> TextModel:
         if isinstance(self.generator, UncachedGenerator):  # It only uses trusted PNodes.
             return replace(self, privacy=privacy)
-        replicas = self.generator.answers.replicas
+        replicas = self.generator.client.answers.replicas
         replicas.announce(privacy)
         context = max((replica.context for replica in replicas.readable(privacy)), default=self.generator.model.context)
         return replace(self, privacy=privacy, context=context)
@@ -164,7 +183,7 @@ class TextModels:
         ``audience``: as in ``Client.answers``, if all prompts are this process's own; ``None`` = each request sets its privacy."""
         self._audience = audience
         self._client, self._templates, self._precision, self._warn = client, templates, precision, warn
-        self._answers: dict[str, Answers] = {}
+        self._clients: dict[str, ModelClient] = {}
         """The inference client of each requested model name."""
         self._tokenizers: dict[str, Tokenizer] = {}
         self._loading_tokenizer = asyncio.Lock()
@@ -181,8 +200,8 @@ class TextModels:
 
     async def __aexit__(self, *_: object) -> None:
         self._kept.close()
-        for answers in self._answers.values():
-            await answers.close()
+        for client in self._clients.values():
+            await client.answers.close()
 
     async def keep_loaded(self, name: str) -> None:
         """Waits until a replica of the model is ready, and keeps it from being unloaded while idle. Warns of why no PNode loads it, and
@@ -192,7 +211,7 @@ class TextModels:
             self._warn(no_template_warning(name, model.origin))
         generator, said = model.generator, ""
         if isinstance(generator, CachedGenerator):
-            replicas = generator.answers.replicas
+            replicas = self._kept.enter_context(generator.client.used()).replicas
             self._kept.enter_context(replicas.used())
             while not replicas.ready:
                 if replicas.reason not in ("", said):
@@ -211,8 +230,7 @@ class TextModels:
                 if not wanted or loop.time() >= listed_at + limits.serving_retry_s:  # Each list reads the store.
                     listed_at = loop.time()
                     with suppress(DCNRError):  # The last reply holds while no orchestrator answers.
-                        listed = await self._client.expect(m.ListPersonalKeys(), m.PersonList)
-                        wanted = bool(listed.people) and listed.preempts
+                        wanted = bool((await self._client.expect(m.ListPersonalKeys(), m.PersonList)).people)
                 if wanted:
                     with replicas.used():  # It subscribes again after a refusal, as before the first promotion.
                         await asyncio.sleep(limits.serving_retry_s if replicas.ready else limits.serving_poll_s)
@@ -267,7 +285,7 @@ class TextModels:
 
     async def _context(self, name: str, network: NetworkId, nodes: Sequence[m.NodeInfo]) -> int:
         """A model's context length, without loading it: that of its replicas, or else what the free memory of a PNode would allow."""
-        if name in self._answers and (context := self._answers[name].replicas.context):
+        if name in self._clients and (context := self._clients[name].answers.replicas.context):
             return context
         if network not in self._networks:
             self._networks[network] = await asyncio.to_thread(analysed, (await self._client.network(network))[1])
@@ -284,15 +302,16 @@ class TextModels:
         return model
 
     async def _model(self, name: str) -> TextModel:
-        if name not in self._answers:
-            # Every vote brings new names, and each one's client has its last prompts, for routing.
-            self._answers = {known: answers for known, answers in self._answers.items() if not answers.idle}
-            self._answers[name] = self._client.answers(name, self._precision, self._audience or Audience.TRUSTED)
-        answers = self._answers[name]
+        if name not in self._clients:
+            answers = self._client.answers(name, self._precision, self._audience or Audience.TRUSTED)
+            self._clients[name] = ModelClient(answers)
+        client = self._clients[name]
         try:
-            model = await choose_generator(answers)
+            with client.used() as answers:
+                await self._close_unused()
+                model = await choose_generator(answers)
         except DCNRError as error:
-            await self._forget(name, answers)
+            await self._forget(name, client)
             if name == CURRENT and isinstance(error, UnknownName):
                 raise UnknownName(
                     "no release is promoted: name a model, or promote one with `dcnr model promote`",
@@ -300,22 +319,30 @@ class TextModels:
                 ) from error
             raise
         if model is None:
-            await self._forget(name, answers)
+            await self._forget(name, client)
             return await self._uncached_model(name)
         cached = TextModel(
             templates=self._templates,
-            generator=CachedGenerator(answers=answers, model=model),
+            generator=CachedGenerator(client=client, model=model),
             context=model.context,
             tokenizer=await self._tokenizer(name, model.tokenizer),
             release=model.release,
         )
         return cached.with_privacy(answers.replicas.privacy if self._audience else TRUSTED_DATA)
 
-    async def _forget(self, name: str, answers: Answers) -> None:
-        """Closes the inference client of a model name that gets no replicas, because requests could name any number of those."""
-        if self._answers.get(name) is answers:
-            del self._answers[name]
-            await answers.close()
+    async def _close_unused(self) -> None:
+        """Closes the clients that were not used lately: every vote brings new names, and a client keeps prompts."""
+        # Only a client knows which replicas it has rejected, so it stays for as long as it excludes them.
+        since = asyncio.get_running_loop().time() - max(self._client.limits.serving_ttl_s, REJECTED_S)
+        for name, client in list(self._clients.items()):
+            if not client.users and client.used_at < since:
+                await self._forget(name, client)
+
+    async def _forget(self, name: str, client: ModelClient) -> None:
+        """Closes a client. One without replicas is closed at once, because requests can name any number of those."""
+        if self._clients.get(name) is client:
+            del self._clients[name]
+            await client.answers.close()
 
     async def _uncached_model(self, name: str) -> TextModel:
         # A session may be called current, too.
