@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 
 from dcnr.cli.explain import _explain_pnode
-from dcnr.cli.nodes import _credit, _drained, node_state, nodes
+from dcnr.cli.nodes import _credit, _drained, nodes
 from dcnr.cli.show.health import warnings
+from dcnr.cli.show.nodes import node_state
 from dcnr.client.blocking import Client
 from dcnr.community.membership.names import invented
 from dcnr.errors import Refused

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import dcnr
 from dcnr.cli.connection import find_network
-from dcnr.cli.nodes import node_state
+from dcnr.cli.show.nodes import node_state
 from dcnr.client.inference import Answers
 from dcnr.community.membership.names import name_of
 from dcnr.errors import Unavailable

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 import dcnr
-from dcnr.cli.nodes import group_of
+from dcnr.cli.show.nodes import group_of
 from dcnr.cli.verification.session import collect, recompute
 from dcnr.protocol.session.events import Other
 from dcnr.protocol.session.log import Entry, Kind

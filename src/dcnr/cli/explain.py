@@ -10,8 +10,8 @@ import typer
 
 from dcnr.cli import pnode_argument
 from dcnr.cli.connection import open_client
-from dcnr.cli.nodes import gpu_of, group_of, node_state, serving_gpu_of, upload_speed
 from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.show.nodes import gpu_of, group_of, node_state, serving_gpu_of, upload_speed
 from dcnr.cli.show.output import Verbose, moment, print_fields, print_json, printable, size
 from dcnr.errors import UnknownName, UsageError
 

@@ -15,10 +15,10 @@ from dcnr.base.platform.shell import quote, quote_powershell
 from dcnr.cli.connection import open_client
 from dcnr.cli.invite_copy import CONTENTS, CopyGrant, warn_of_lasting_copy
 from dcnr.cli.layers import has_subcommand
-from dcnr.cli.nodes import node_state
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.invitations import print_invitations, print_qr_code
 from dcnr.cli.show.mirror import tell_mirrored
+from dcnr.cli.show.nodes import node_state
 from dcnr.cli.show.output import moment, print_json, print_table, say, warn
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.trust import DAY_S, Operator

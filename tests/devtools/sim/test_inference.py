@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dcnr.base.limits import Limits
-from dcnr.cli.nodes import node_state
+from dcnr.cli.show.nodes import node_state
 from dcnr.client.dashboard.machines import state_of
 from dcnr.community.trust.evidence import description_key, exhibit_key, open_sealed
 from dcnr.community.trust.readers import PUBLIC_DATA
