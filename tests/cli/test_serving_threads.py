@@ -15,8 +15,8 @@ def pnode_of_up(tmp_path, monkeypatch, typed):
     """Returns the options with which `dcnr up` would run a PNode."""
     arguments, started = ["pnode"], {}
 
-    def network(*_, threads, pnode_arguments, **__):
-        arguments.extend((f"--threads={threads}", *pnode_arguments))
+    def network(*_, threads, pnode_setup, **__):
+        arguments.extend((f"--threads={threads}", *pnode_setup.arguments))
         raise Unavailable("no process is started")
 
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))

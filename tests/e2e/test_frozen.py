@@ -24,7 +24,7 @@ from dcnr.protocol.session.events import CheckpointCommitted, Evaluated
 from dcnr.protocol.session.record import Record
 from dcnr.protocol.session.release import WEIGHTS
 from dcnr.runtime.driver.keys import verify
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import FaultSetup, LocalNetwork
 from tests import small_gpt2
 from tests.e2e.following import ENDLESS, Following, recorded
 from tests.e2e.processes import Processes, hosts, wait_for_nodes
@@ -115,7 +115,7 @@ def test_three_contributors_of_which_one_is_killed_have_the_bits_of_the_oracle(t
 def test_a_pipeline_with_trimmed_microbatches_has_the_bits_of_the_oracle_and_passes_audits(
     tmp_path: Path, pnodes: int, redundancy: int
 ) -> None:
-    network = LocalNetwork(tmp_path, pnodes, 1, memory_bytes=ROOM, untrusted={0: "", 1: ""})
+    network = LocalNetwork(tmp_path, pnodes, 1, memory_bytes=ROOM, fault_setup=FaultSetup(untrusted={0: "", 1: ""}))
     with network as local, dcnr.connect(local.address) as client:
         wait_for_nodes(client, pnodes)
         run = train(client, tmp_path, redundancy=redundancy)

@@ -19,7 +19,7 @@ from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.weight_formats import GGUF_COPY
 from dcnr.protocol import messages as m
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import FaultSetup, LocalNetwork, PNodeSetup
 from tests import small_qwen3
 from tests.compute.llama_cpp.devices import decoder_processes, use_lavapipe, use_llama_cpp
 from tests.e2e.test_pointer import SEARCHED, ask, gateway
@@ -97,7 +97,9 @@ async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkey
     use_lavapipe(monkeypatch)
     monkeypatch.setattr("dcnr.gateway.answers.library._PATIENCE_S", 60)
     needs = memory(rewritten(analyse(model.definition), SERVING), "int8", LIMITS)
-    with Network(tmp_path / "network", 1, 1, gpu=True, memory_bytes=2 * needs.fixed + needs.least) as local:
+    with Network(
+        tmp_path / "network", 1, 1, memory_bytes=2 * needs.fixed + needs.least, pnode_setup=PNodeSetup(gpu=True)
+    ) as local:
         async with dcnr.AsyncClient(local.address) as net, net.answers("current") as current:
             await net.add_release(model, name="base")
             await net.promote("base")
@@ -181,7 +183,7 @@ async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkey
 async def test_lavapipe_loses_the_race(model, tmp_path, monkeypatch):
     use_lavapipe(monkeypatch)
     monkeypatch.delenv(RACE_VARIABLE)
-    with LocalNetwork(tmp_path / "network", 1, 1, gpu=True) as local:
+    with LocalNetwork(tmp_path / "network", 1, 1, pnode_setup=PNodeSetup(gpu=True)) as local:
         async with dcnr.AsyncClient(local.address) as net, net.answers("base") as answers:
             await net.add_release(model, name="base")
             _, fingerprint, _ = await response(answers)
@@ -194,7 +196,13 @@ async def test_lavapipe_loses_the_race(model, tmp_path, monkeypatch):
 async def test_a_gpu_serves_once_it_is_trusted(model, tmp_path, monkeypatch):
     use_llama_cpp(monkeypatch)
     monkeypatch.setattr(LocalNetwork, "main", "tests.e2e.frequent_leases")
-    with LocalNetwork(tmp_path / "network", 1, 1, gpu=True, device="emulated", untrusted={0: ""}) as local:
+    with LocalNetwork(
+        tmp_path / "network",
+        1,
+        1,
+        pnode_setup=PNodeSetup(gpu=True, device="emulated"),
+        fault_setup=FaultSetup(untrusted={0: ""}),
+    ) as local:
         async with dcnr.AsyncClient(local.address) as net, net.answers("base", audience="public") as answers:
             await net.add_release(model, name="base")
             await answers.model()

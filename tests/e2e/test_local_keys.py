@@ -12,7 +12,7 @@ import pytest
 from dcnr.community.trust.charter import Charter
 from dcnr.runtime.driver.keys import open_key
 from dcnr.runtime.home.charter_files import seal, to_file
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 from tests.e2e.forked_command import start_command
 from tests.gateway.proxies import BARE, free_port, nginx
 from tests.waiting import until
@@ -68,7 +68,7 @@ def test_a_separate_gateway_follows_its_network_and_opens_nothing_before_it_know
     with command(tmp_path, "gateway", "--listen", "127.0.0.1:0", "--network", listen) as printed:
         address = printed(r"dashboard is at http://(\S+)/ ")
         assert [get(address, path)[0] for path in ("/", "/healthz", "/metrics")] == [200, 200, 503]
-        with LocalNetwork(tmp_path / "network", 0, listen=listen):
+        with LocalNetwork(tmp_path / "network", 0, orchestrator_setup=OrchestratorSetup(listen=listen)):
             until(lambda: get(address, "/v1/models", "unused")[0] == 200)
             assert get(address, "/api/v1/releases", **{"X-Forwarded-For": "192.0.2.7"})[0] == 401
             assert '"keyed":false' in get(address, "/api/v1/state", Via="1.1 proxy")[1]
@@ -93,7 +93,9 @@ def charter_file(tmp_path, *, gateway_keys):
 
 
 def test_a_community_of_an_earlier_version_needsno_key_and_is_told_how_to_demand_one(tmp_path):
-    with LocalNetwork(tmp_path, 0, charter=charter_file(tmp_path, gateway_keys=False)) as local:
+    with LocalNetwork(
+        tmp_path, 0, orchestrator_setup=OrchestratorSetup(charter=charter_file(tmp_path, gateway_keys=False))
+    ) as local:
         gateway = ("gateway", "--listen", "127.0.0.1:0", "--network", local.address)
         with command(tmp_path, *gateway) as printed:
             assert get(printed(r"dashboard is at http://(\S+)/ "), "/v1/models", "unused")[0] == 200

@@ -15,7 +15,7 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.protocol.session.events import CheckpointCommitted, Evaluated, Placed, Replaying, StepDone
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 from tests.e2e.following import ENDLESS, Following, recorded
 from tests.e2e.processes import hosts
 from tests.orchestrator.process.metrics.scraping import EXAMPLES, free_address, get, program, promtool, scrape
@@ -75,7 +75,10 @@ def test_prometheus_scrapes_every_role_and_the_dashboard_has_data(tmp_path):
     program("prometheus")
     orchestrator, pnode, gateway = (free_address() for _ in range(3))
     targets = {"dcnr-orchestrator": [orchestrator], "dcnr-pnode": [pnode], "dcnr-gateway": [gateway]}
-    options = {"mirror": str(tmp_path / "mirror"), "gateway": ("--listen", gateway)}
+    options = {
+        "orchestrator_setup": OrchestratorSetup(mirror=str(tmp_path / "mirror")),
+        "gateway": ("--listen", gateway),
+    }
     with (
         prometheus(tmp_path, targets) as query,
         LocalNetwork(

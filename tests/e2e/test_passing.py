@@ -10,7 +10,7 @@ import dcnr
 from dcnr.base.limits import LIMITS
 from dcnr.model.analysis import analyse
 from dcnr.protocol.session.release import WEIGHTS
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import FaultSetup, LocalNetwork, PNodeSetup
 from tests.e2e.test_releases import Half
 from tests.waiting import until
 
@@ -29,7 +29,10 @@ def test_a_release_is_fetched_once_passed_on_and_evicted_by_the_next(tmp_path: P
         return {path.name: path.read_bytes() for path in network.pnodes[number].home.glob("serving/*")}
 
     # PNodes whose connections can be cut do not read the store's folder.
-    with LocalNetwork(tmp_path / "network", 1, 1, cuttable=True) as network, dcnr.connect(network.address) as net:
+    with (
+        LocalNetwork(tmp_path / "network", 1, 1, fault_setup=FaultSetup(cuttable=True)) as network,
+        dcnr.connect(network.address) as net,
+    ):
         data = net.add_data(str(text), tokenizer="bytes")
 
         def train(name: str, **options: int) -> None:
@@ -54,7 +57,7 @@ def test_a_release_is_fetched_once_passed_on_and_evicted_by_the_next(tmp_path: P
         until(lambda: cache(1) == released)
 
     with (
-        LocalNetwork(network.home, 1, 1, pnode_arguments=["--cache-limit=1M"]) as network,
+        LocalNetwork(network.home, 1, 1, pnode_setup=PNodeSetup(arguments=["--cache-limit=1M"])) as network,
         dcnr.connect(network.address) as net,
     ):
         net.add_release(small, name="small")

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.compute.formats import read_pretrained
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 from tests import small_qwen3
 from tests.gateway.dashboard.browser import browser, overflowing_fonts, shows
 from tests.waiting import until
@@ -26,7 +26,11 @@ UPLOAD = "Our questions\r\n\r\nQUESTION;Answer\r\n" + "".join(f"Größe {n}?;{AN
 @pytest.fixture
 def local(tmp_path, monkeypatch):
     monkeypatch.setattr(LocalNetwork, "main", "tests.e2e.short_ballots")
-    options = {"community": True, "mirror": str(tmp_path / "mirror"), "gateway": ("--listen", "127.0.0.1:0")}
+    options = {
+        "community": True,
+        "orchestrator_setup": OrchestratorSetup(mirror=str(tmp_path / "mirror")),
+        "gateway": ("--listen", "127.0.0.1:0"),
+    }
     with LocalNetwork(tmp_path / "network", 2, **options) as network:
         with dcnr.connect(network.address) as net:
             net.add_release(read_pretrained(small_qwen3.write(tmp_path / "model")), name="base")

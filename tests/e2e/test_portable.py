@@ -12,7 +12,7 @@ import pytest
 import dcnr
 from dcnr.cli.verification.session import collect, recompute
 from dcnr.protocol.session.events import Finished, Placed, Waiting
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, PNodeSetup
 from tests.compute.training.test_environment import portable_machine
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_exact import small_gpt, text_like_columns
@@ -30,7 +30,7 @@ def test_a_portable_session_uses_portable_pnodes_alone(tmp_path: Path) -> None:
         events = iter(run)
         waiting = next(event for event in events if isinstance(event, Waiting))
         assert "--portable" in waiting.reason
-        local.portable = True
+        local.pnode_setup = PNodeSetup(portable=True)
         portable = local.start_pnode()
         placed = [event for event in events if isinstance(event, Placed)]
         assert {peer for event in placed for peer in event.vnodes.values()} == {portable.peer}

@@ -17,7 +17,7 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.protocol.session.events import StepDone, Suspended
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 from tests.compute.datasets.remote.web_server import WebServer, web_server
 
 pytestmark = pytest.mark.trial
@@ -52,7 +52,9 @@ def server() -> Iterator[WebServer]:
 
 @pytest.fixture(scope="module")
 def network(server: WebServer, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
-    with LocalNetwork(tmp_path_factory.mktemp("network"), 1, 1, data_from=server.host) as local:
+    with LocalNetwork(
+        tmp_path_factory.mktemp("network"), 1, 1, orchestrator_setup=OrchestratorSetup(data_from=server.host)
+    ) as local:
         yield local
 
 

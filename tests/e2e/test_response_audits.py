@@ -26,7 +26,7 @@ from dcnr.compute.inference.constraints import constraints_feature
 from dcnr.model.analysis import analyse
 from dcnr.model.positions import with_context
 from dcnr.protocol import messages as m
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import FaultSetup, LocalNetwork
 from tests.compute.formats.test_adapters import Q, adapter_folder
 from tests.e2e.forked_command import start_command
 from tests.e2e.processes import wait_for_nodes
@@ -76,7 +76,9 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
     served: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "founder"))
-    local = LocalNetwork(tmp_path / "network", 2, 1, community=True, untrusted={1: "", 2: "responses"})
+    local = LocalNetwork(
+        tmp_path / "network", 2, 1, community=True, fault_setup=FaultSetup(untrusted={1: "", 2: "responses"})
+    )
     with local, ExitStack() as stack:
         trusted, honest = (child.peer for child in local.pnodes)
         if served == "words":

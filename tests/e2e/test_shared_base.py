@@ -20,7 +20,7 @@ from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.tensor_types import without_tensor_types
 from dcnr.model.weight_formats import PACKED
 from dcnr.protocol import messages as m
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import FaultSetup, LocalNetwork
 from tests.compute.formats.test_adapters import Q, adapter_folder
 from tests.e2e.test_inference import PROMPT, as_long_as, failed_over, tokens, written
 from tests.e2e.test_releases import Half
@@ -101,7 +101,9 @@ async def test_releases_share_a_process_fail_over_and_are_split(precision, tmp_p
 @pytest.mark.parametrize("precision", BASES)
 async def test_a_wrong_response_of_an_adapter_is_proven(precision, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "founder"))
-    with LocalNetwork(tmp_path / "network", 3, 1, community=True, untrusted={1: "", 2: "responses"}) as local:
+    with LocalNetwork(
+        tmp_path / "network", 3, 1, community=True, fault_setup=FaultSetup(untrusted={1: "", 2: "responses"})
+    ) as local:
         trusted, honest, liar = (child.peer for child in local.pnodes)
         async with dcnr.AsyncClient(local.address) as net:
             await add_releases(net, tmp_path, precision)

@@ -10,7 +10,7 @@ import pytest
 import dcnr
 from dcnr.protocol.session.events import PNodeLost, RecoveryPhase, StepDone
 from dcnr.runtime.local import switch
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import FaultSetup, LocalNetwork
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns
 
 pytestmark = pytest.mark.trial
@@ -25,7 +25,7 @@ def test_training_over_slow_lines_gives_the_same_bits(tmp_path: Path, monkeypatc
     model = dcnr.templates.gpt(layers=2, dim=16, heads=2, vocab=64, context=16)
     # Neither PNode has room for all of it.
     with (
-        LocalNetwork(tmp_path, 2, memory_bytes=720_000, cuttable=True) as network,
+        LocalNetwork(tmp_path, 2, memory_bytes=720_000, fault_setup=FaultSetup(cuttable=True)) as network,
         dcnr.connect(network.address) as client,
     ):
         run = client.train(model, data=columns, steps=STEPS, batch_size=8, microbatches=2, seed=7)

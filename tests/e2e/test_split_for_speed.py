@@ -14,7 +14,7 @@ import pytest
 import dcnr
 from dcnr.base.platform.cores import pinned_cores
 from dcnr.protocol import messages as m
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 from tests.e2e.processes import Processes
 from tests.e2e.test_inference import MODEL, PROMPT, SAMPLING
 from tests.e2e.test_releases import Half
@@ -75,7 +75,7 @@ async def test_stages_beside_the_spare_give_its_tokens_from_its_files(tmp_path: 
 
 
 async def test_the_switch_reaches_the_orchestrator_of_a_local_network(tmp_path: Path) -> None:
-    with LocalNetwork(tmp_path, 0, split_for_speed=False) as local:
+    with LocalNetwork(tmp_path, 0, orchestrator_setup=OrchestratorSetup(split_for_speed=False)) as local:
         async with dcnr.AsyncClient(local.address) as net, net.answers("words") as answers:
             await net.add_release(Half(MODEL, b""), name="words")
             await answers.model()

@@ -12,7 +12,7 @@ import dcnr
 from dcnr.cli.main import app
 from dcnr.compute.formats import read_pretrained
 from dcnr.documents.content.passages import DocumentText, Passage
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import FaultSetup, LocalNetwork
 from tests import small_qwen3
 from tests.owners import make_members
 from tests.waiting import until
@@ -30,7 +30,7 @@ def test_questions_and_passages_only_reach_machines_that_may_read_them_and_the_p
     tmp_path, monkeypatch
 ):
     monkeypatch.setattr(small_qwen3, "POSITIONS", 680)  # With room for the setting.
-    options = {"untrusted": {1: "", 2: ""}, "gateway": ("--listen", "127.0.0.1:0")}
+    options = {"fault_setup": FaultSetup(untrusted={1: "", 2: ""}), "gateway": ("--listen", "127.0.0.1:0")}
     with LocalNetwork(tmp_path / "network", 3, 1, **options) as local, dcnr.connect(local.address) as net:
         trusted, anas, guest = (child.peer for child in local.pnodes)
         ana = make_members(net, [anas], "Ana")

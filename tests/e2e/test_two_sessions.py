@@ -8,7 +8,7 @@ import pytest
 
 import dcnr
 from dcnr.protocol.session.events import Finished, Placed, Waiting
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns, train
@@ -27,7 +27,9 @@ ROOM = 5 << 20
 def test_the_older_one_trains_and_the_other_waits_for_its_end(tmp_path: Path, orchestrators: int) -> None:
     columns = text_like_columns()
     with (
-        LocalNetwork(tmp_path, 2, 1, orchestrators=orchestrators, memory_bytes=ROOM) as local,
+        LocalNetwork(
+            tmp_path, 2, 1, memory_bytes=ROOM, orchestrator_setup=OrchestratorSetup(count=orchestrators)
+        ) as local,
         dcnr.connect(local.orchestrators[0].address) as client,
         dcnr.connect(local.orchestrators[-1].address) as other,
     ):

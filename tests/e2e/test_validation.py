@@ -10,7 +10,7 @@ from dcnr.compute.formats import read_pretrained
 from dcnr.errors import NoCapacity, Unavailable
 from dcnr.gateway.text_models import UncachedGenerator
 from dcnr.protocol import messages as m
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import FaultSetup, LocalNetwork
 from tests import small_qwen3
 from tests.waiting import until
 
@@ -24,7 +24,10 @@ async def uncached(address):
 
 @pytest.mark.trial
 def test_without_a_trusted_pnode_no_text_is_generated(tmp_path):
-    with LocalNetwork(tmp_path / "network", 2, 1, untrusted={1: ""}) as local, dcnr.connect(local.address) as net:
+    with (
+        LocalNetwork(tmp_path / "network", 2, 1, fault_setup=FaultSetup(untrusted={1: ""})) as local,
+        dcnr.connect(local.address) as net,
+    ):
         net.drain(trusted := local.pnodes[0].peer)
         net.add_release(read_pretrained(small_qwen3.write(tmp_path / "model")), name="base")
         with pytest.raises(Unavailable, match="cannot be validated"):

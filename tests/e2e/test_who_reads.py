@@ -19,7 +19,7 @@ from dcnr.protocol.session.log import object_key
 from dcnr.protocol.session.record import Record
 from dcnr.protocol.session.release import weights_key
 from dcnr.runtime.home.home import community_of
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import FaultSetup, LocalNetwork
 from tests import small_qwen3
 from tests.e2e.test_erasure import files_with
 from tests.e2e.test_trusted_documents import add_document
@@ -59,7 +59,10 @@ class Machine:
 def test_machines_get_and_keep_only_what_their_owners_may_read(tmp_path):
     for name in ("private", "public"):
         (tmp_path / f"{name}.txt").write_text(f"The {name} text of the club. " * 50)
-    with LocalNetwork(tmp_path / "net", 3, 1, untrusted={1: "", 2: ""}) as local, dcnr.connect(local.address) as net:
+    with (
+        LocalNetwork(tmp_path / "net", 3, 1, fault_setup=FaultSetup(untrusted={1: "", 2: ""})) as local,
+        dcnr.connect(local.address) as net,
+    ):
         member, guest = (Machine(local.pnodes[number], tmp_path / str(number)) for number in (1, 2))
         make_members(net, [member.pnode.peer], "Ana")
         asyncio.run(add_document(local.address))

@@ -11,7 +11,7 @@ from dcnr.cli.verification.session import collect, recompute
 from dcnr.community.membership.names import Names
 from dcnr.errors import Refused, UsageError
 from dcnr.protocol import messages as m
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import FaultSetup, LocalNetwork
 from tests.e2e.following import Following
 from tests.e2e.test_contributors import train
 from tests.e2e.test_frozen import audits
@@ -26,7 +26,10 @@ pytestmark = pytest.mark.trial
 
 def test_a_members_machine_computes_its_share_and_a_guests_joins_when_the_data_is_public(tmp_path, monkeypatch):
     monkeypatch.setenv(MICROBATCH_DELAY, "0.05")  # So that every PNode is worth its microbatches.
-    with LocalNetwork(tmp_path, 3, 1, untrusted={1: "", 2: ""}) as local, dcnr.connect(local.address) as net:
+    with (
+        LocalNetwork(tmp_path, 3, 1, fault_setup=FaultSetup(untrusted={1: "", 2: ""})) as local,
+        dcnr.connect(local.address) as net,
+    ):
         trusted, member, guest = (pnode.peer for pnode in local.pnodes)
         make_members(net, [member])
 

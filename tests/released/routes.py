@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import dcnr
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 from tests.orchestrator.process.metrics.scraping import free_address
 from tests.released import FOLDER, unpack
 
@@ -48,9 +48,9 @@ def all_forms(folder: Path) -> dict[str, list[str]]:
         folder / "home",
         1,
         store=str(folder / "store"),
-        mirror=str(folder / "mirror"),
         gateway=("--listen", "127.0.0.1:0"),
         metrics=[("--metrics", address) for address in metrics.values()],
+        orchestrator_setup=OrchestratorSetup(mirror=str(folder / "mirror")),
     )
     with local, dcnr.connect(local.address) as client:
         gateway, secret = local.gateways[0].address, client.create_join_link().secret

@@ -10,7 +10,7 @@ from dcnr.base.limits import LIMITS, OLDEST_VERSION, VERSION
 from dcnr.community.trust.readers import PUBLIC_DATA
 from dcnr.compute.completions.request import CompletionParams
 from dcnr.model.requests import Sampling
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import FaultSetup, LocalNetwork, PNodeSetup
 from tests import reciting_model
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_inference import MODEL, PROMPT
@@ -59,7 +59,9 @@ def test_an_old_client_trains_on_an_old_pnode_which_answers_it_and_members(proce
 
 @pytest.mark.trial
 async def test_an_old_pnode_validates_the_response_of_an_old_untrusted_one(tmp_path):
-    with LocalNetwork(tmp_path, 0, 1, untrusted={1: ""}, device="cpu") as local:
+    with LocalNetwork(
+        tmp_path, 0, 1, pnode_setup=PNodeSetup(device="cpu"), fault_setup=FaultSetup(untrusted={1: ""})
+    ) as local:
         with old_version():
             trusted, untrusted = local.start_pnode().peer, local.start_pnode().peer
         async with dcnr.AsyncClient(local.address) as net, net.answers("words", audience="public") as answers:

@@ -15,7 +15,7 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 from tests.model.test_node_packages import install
 from tests.orchestrator.process.metrics.scraping import get
 from tests.released import FOLDER, STORE, WEIGHTS, routes, unpack
@@ -46,7 +46,13 @@ def digest(state: Mapping[str, np.ndarray]) -> str:
 def with_every_role(tmp_path: Path) -> LocalNetwork:
     """A network on the folder ``store``, with a mirror and a gateway."""
     store, mirror = str(tmp_path / "store"), str(tmp_path / "mirror")
-    return LocalNetwork(tmp_path / "home", 1, store=store, mirror=mirror, gateway=("--listen", "127.0.0.1:0"))
+    return LocalNetwork(
+        tmp_path / "home",
+        1,
+        store=store,
+        gateway=("--listen", "127.0.0.1:0"),
+        orchestrator_setup=OrchestratorSetup(mirror=mirror),
+    )
 
 
 async def sample(address: str, release: str) -> tuple[str, list[int]]:

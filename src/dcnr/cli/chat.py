@@ -119,12 +119,12 @@ def running_network(given: str | None, purpose: str, *, gpu: bool) -> Iterator[t
         yield address, False
         return
     from dcnr.base.platform.available_memory import available_bytes
-    from dcnr.runtime.local.supervisor import LocalNetwork
+    from dcnr.runtime.local.supervisor import LocalNetwork, PNodeSetup
 
     warn(f"no network is running on this machine: starting one for {purpose}")
     home = state_folder() / "up"
     # Not at a low priority, because a person waits for it. Sessions that resume meanwhile yield the processor to inference.
-    local = LocalNetwork(home, 1, memory_bytes=int(MEMORY_SHARE * available_bytes()), gpu=gpu)
+    local = LocalNetwork(home, 1, memory_bytes=int(MEMORY_SHARE * available_bytes()), pnode_setup=PNodeSetup(gpu=gpu))
     with up_note("", home), local, up_note(local.address, home):
         yield local.address, gpu
 

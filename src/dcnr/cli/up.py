@@ -162,7 +162,7 @@ def up(
     from dcnr.community.membership.names import check_machine_name
     from dcnr.pnode.process.gpu import check_serving_device
     from dcnr.runtime.local.restarting import Restarter
-    from dcnr.runtime.local.supervisor import LOOPBACK, LocalNetwork
+    from dcnr.runtime.local.supervisor import LOOPBACK, FaultSetup, LocalNetwork, OrchestratorSetup, PNodeSetup
     from dcnr.runtime.process.child import end_with_parent
     from dcnr.runtime.process.lifecycle import supervised
 
@@ -220,21 +220,27 @@ def up(
     local = LocalNetwork(
         folder,
         pnodes,
-        **options,
-        orchestrators=orchestrators,
+        threads=options.pop("threads"),
+        memory_bytes=options.pop("memory_bytes"),
         store=store,
-        mirror=mirror,
-        charter=charter,
-        listen=listen,
-        pnode_arguments=typed,
-        pnode_listen=None if ports is None else f"{'127.0.0.1' if loopback else '0.0.0.0'}:{ports[0]}-{ports[-1]}",
-        cuttable=cuttable,
-        upnp=upnp,
-        split_for_speed=split_for_speed,
-        data_from=",".join(parse_hosts(data_from)),
         on_start=_report_start,
         gateway=gateway,
         metrics=metrics_of_children(metrics, folder, orchestrators + pnodes),
+        orchestrator_setup=OrchestratorSetup(
+            count=orchestrators,
+            mirror=mirror,
+            charter=charter,
+            listen=listen,
+            upnp=upnp,
+            split_for_speed=split_for_speed,
+            data_from=",".join(parse_hosts(data_from)),
+        ),
+        pnode_setup=PNodeSetup(
+            **options,
+            arguments=typed,
+            listen=None if ports is None else f"{'127.0.0.1' if loopback else '0.0.0.0'}:{ports[0]}-{ports[-1]}",
+        ),
+        fault_setup=FaultSetup(cuttable=cuttable),
     )
     files.make_private_folder(folder)
     if exposure is not None:

@@ -391,20 +391,12 @@ def local(
 ) -> LocalClient:
     """``dcnr.local``: a network in child processes; leaving the ``with`` block ends it. See :class:`LocalClient`."""
     from dcnr.runtime.local.devices import check_device
+    from dcnr.runtime.local.supervisor import PNodeSetup
 
     if type(gpu_memory_bytes) is not int or gpu_memory_bytes < 0:
         raise UsageError(f"gpu_memory_bytes must be an integer of at least 0, found {gpu_memory_bytes!r}")
-    return LocalClient(
-        TOOLKIT,
-        pnodes=pnodes,
-        threads=threads,
-        home=home,
-        portable=portable,
-        memory_bytes=memory_bytes,
-        progress=progress,
-        device=check_device(device),
-        gpu_memory_bytes=gpu_memory_bytes,
-    )
+    setup = PNodeSetup(portable=portable, device=check_device(device), gpu_memory_bytes=gpu_memory_bytes)
+    return LocalClient(TOOLKIT, pnodes, home, progress, threads=threads, memory_bytes=memory_bytes, pnode_setup=setup)
 
 
 def load(path: str | Path) -> Graph:

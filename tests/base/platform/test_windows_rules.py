@@ -23,7 +23,7 @@ from dcnr.runtime.driver.keys import open_key
 from dcnr.runtime.home.home import HomeFolder, HomeObjects
 from dcnr.runtime.home.home_lock import user_of
 from dcnr.runtime.home.logs import LogFile
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 from dcnr.runtime.store.folder import FolderStore
 from dcnr.runtime.store.opening import open_store
 from tests.base.platform import windows_rules
@@ -243,7 +243,9 @@ def test_a_network_trains_serves_mirrors_and_exports(rules, root, monkeypatch):
     monkeypatch.setenv(windows_rules.VARIABLE, rules.root)
     unpack(FOLDER / "store-ad64d92.tar.gz", root / "store")
     _, suspended = json.loads((FOLDER / "store-ad64d92.json").read_text())
-    local = LocalNetwork(root / "home", 2, store=str(root / "store"), mirror=str(root / "mirror"))
+    local = LocalNetwork(
+        root / "home", 2, store=str(root / "store"), orchestrator_setup=OrchestratorSetup(mirror=str(root / "mirror"))
+    )
     with local, dcnr.connect(local.address) as client:
         run = client.session(suspended)
         run.resume()

@@ -26,7 +26,7 @@ from dcnr.errors import Unavailable
 from dcnr.ids import Epoch, Incarnation, LogIndex, PeerId
 from dcnr.model import templates
 from dcnr.protocol.session.log import Author, Entry, Kind
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 from tests.waiting import until
 
 FIELDS = {"figure", "value", "unit", "against", "goal", "holds", "samples"}
@@ -78,7 +78,10 @@ def test_only_recovery_has_a_long_form() -> None:
 @pytest.mark.timeout(400)
 def test_real_deaths_and_a_real_checkpoint_are_measured(tmp_path: Path) -> None:
     model = templates.gpt(layers=2, dim=32, heads=2, vocab=256, context=16)
-    with LocalNetwork(tmp_path, 2, 1, orchestrators=2) as local, connect(local.address) as net:
+    with (
+        LocalNetwork(tmp_path, 2, 1, orchestrator_setup=OrchestratorSetup(count=2)) as local,
+        connect(local.address) as net,
+    ):
         following = SessionFollower(start(net, model, steps=10**6))
         before = [child.pid for child in local.pnodes]
         loss = kill_pnode(local, following, 6)

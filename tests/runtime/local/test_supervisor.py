@@ -19,7 +19,7 @@ from dcnr.devtools.faults.chaos_run import read_processes
 from dcnr.errors import Unavailable
 from dcnr.runtime.home.ports import is_free
 from dcnr.runtime.local.restarting import Restarter, Restarts
-from dcnr.runtime.local.supervisor import PROCESSES, LocalNetwork
+from dcnr.runtime.local.supervisor import PROCESSES, FaultSetup, LocalNetwork, OrchestratorSetup, PNodeSetup
 from tests.blocking_calls import no_blocking_call_on_the_loop  # noqa: F401
 from tests.children import children_running
 
@@ -31,9 +31,9 @@ PR_SET_CHILD_SUBREAPER = 36  # Of linux/prctl.h.
 PARENT = """
 import sys
 from pathlib import Path
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 pnodes = int(sys.argv[2])
-net = LocalNetwork(Path(sys.argv[1]), pnodes=pnodes, orchestrators=2 - pnodes)
+net = LocalNetwork(Path(sys.argv[1]), pnodes=pnodes, orchestrator_setup=OrchestratorSetup(count=2 - pnodes))
 net.start()
 assert "grpc" not in sys.modules, "the parent forks, so it never loads gRPC"
 print(*(child.pid for child in net.children), flush=True)
@@ -127,7 +127,7 @@ def test_nothing_survives_a_sigkill_of_the_parent(tmp_path: Path, pnodes: int, a
 def test_pnodes_stay_in_their_range_of_ports(tmp_path: Path) -> None:
     # Below the ports that the system gives to others.
     first = next(port for port in range(20_000, 30_000, 2) if is_free(port) and is_free(port + 1))
-    with LocalNetwork(tmp_path, pnodes=2, pnode_listen=f"127.0.0.1:{first}-{first + 1}") as net:
+    with LocalNetwork(tmp_path, pnodes=2, pnode_setup=PNodeSetup(listen=f"127.0.0.1:{first}-{first + 1}")) as net:
         addresses = {f"127.0.0.1:{first}", f"127.0.0.1:{first + 1}"}
         assert set(net.addresses) == addresses
         net.kill(0)
@@ -143,7 +143,7 @@ def test_a_taken_port_is_named_and_nothing_is_left(tmp_path: Path) -> None:
         (tmp_path / PROCESSES).write_text("another's")
         (tmp_path / "orchestrator").mkdir()
         (tmp_path / "orchestrator" / "stderr.log").write_text("what an earlier start has said\n")
-        net = LocalNetwork(tmp_path, pnodes=1, listen=address)
+        net = LocalNetwork(tmp_path, pnodes=1, orchestrator_setup=OrchestratorSetup(listen=address))
         with pytest.raises(Unavailable, match=f"exit code 1(.|\n)*{address}") as caught:
             net.start()
         assert "earlier" not in str(caught.value)
@@ -201,7 +201,7 @@ def test_a_pnode_of_a_cuttable_network_joins_through_the_switch_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("no_proxy", "127.0.0.1")
-    with LocalNetwork(tmp_path, pnodes=1, cuttable=True) as net:
+    with LocalNetwork(tmp_path, pnodes=1, fault_setup=FaultSetup(cuttable=True)) as net:
         switch = json.loads((tmp_path / PROCESSES).read_text())["switch"]
         dialled = {c.raddr.port for c in psutil.Process(net.pids[0]).net_connections() if c.raddr}
         assert dialled == {int(switch.rpartition(":")[2])}
@@ -221,7 +221,7 @@ def test_when_a_child_is_started_again() -> None:
 
 
 def test_orchestrators_share_a_store_and_keep_their_addresses(tmp_path: Path) -> None:
-    with LocalNetwork(tmp_path, pnodes=1, orchestrators=2) as net:
+    with LocalNetwork(tmp_path, pnodes=1, orchestrator_setup=OrchestratorSetup(count=2)) as net:
         first, second = net.orchestrators
         assert net.address == f"{first.address},{second.address}"
         assert first.address != second.address

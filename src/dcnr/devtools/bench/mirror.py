@@ -24,7 +24,7 @@ from dcnr.base.platform import processes
 from dcnr.devtools.bench.harness import Figure, Testbed, progress, steps_done, train_gpt
 from dcnr.devtools.bench.processes import cpu_seconds
 from dcnr.errors import Unavailable
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 192, "heads": 6, "vocab": 1024, "context": 64}
 CHECKPOINT_EVERY = 20
@@ -43,7 +43,12 @@ class _Side:
     """A network of an orchestrator and a PNode that only runs during :meth:`train`."""
 
     def __init__(self, bed: Testbed, folder: Path, threads: int, *, mirrored: bool) -> None:
-        network = LocalNetwork(folder, 1, threads, mirror=str(folder / "mirror") if mirrored else None)
+        network = LocalNetwork(
+            folder,
+            1,
+            threads,
+            orchestrator_setup=OrchestratorSetup(mirror=str(folder / "mirror") if mirrored else None),
+        )
         self._network = bed.enter_context(network)
         self._client = bed.client(network)
         bed.callback(self._resume)

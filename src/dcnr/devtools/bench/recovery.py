@@ -30,7 +30,7 @@ from dcnr.model.builder import Graph
 from dcnr.protocol.session.events import CheckpointCommitted, RecoveryPhase, SessionEvent, StepDone
 from dcnr.protocol.session.log import Entry, Kind
 from dcnr.runtime.local.restarting import Restarter
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 from dcnr.runtime.store.opening import open_store
 
 PNODES = 3
@@ -120,7 +120,7 @@ def measure(rounds: int, full: bool = False, store: str | None = None) -> Iterat
     used instead of a new folder. The data of the sessions stays there."""
     samples = max(SAMPLES, rounds)
     with Testbed() as bed:
-        local = bed.network(PNODES, orchestrators=ORCHESTRATORS, store=store)
+        local = bed.network(PNODES, store=store, orchestrator_setup=OrchestratorSetup(count=ORCHESTRATORS))
         net = bed.client(local)
         model, heavy = templates.preset(PRESET), templates.gpt(**HEAVY)
         follower = SessionFollower(start(net, model, steps=10**6))

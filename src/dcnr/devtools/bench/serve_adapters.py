@@ -28,7 +28,7 @@ from dcnr.model.lora import INT8, LoRA
 from dcnr.model.model import Model
 from dcnr.model.recipe.release_metadata import ADAPTER, MERGED, UNMERGED
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.runtime.local.supervisor import Child, LocalNetwork
+from dcnr.runtime.local.supervisor import Child, LocalNetwork, PNodeSetup
 
 _FIRST: Final = "first"
 _FORMS: Final = {_FIRST: UNMERGED, UNMERGED: UNMERGED, MERGED: MERGED}
@@ -45,7 +45,7 @@ def measure(model: Pretrained, rounds: int, threads: int) -> Iterator[Figure]:
         local = bed.network(
             1,
             memory_bytes=_MEMORY_FACTOR * (needs.fixed + needs.least),
-            pnode_arguments=["--serving-threads", str(threads)],
+            pnode_setup=PNodeSetup(arguments=["--serving-threads", str(threads)]),
         )
         net = bed.client(local)
         warn("importing the model")

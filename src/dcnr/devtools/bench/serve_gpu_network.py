@@ -19,7 +19,7 @@ from dcnr.compute.llama_cpp.installation import find_installation
 from dcnr.devtools.bench.harness import Testbed
 from dcnr.devtools.bench.serve_load import NAME, connected
 from dcnr.errors import ComputeError
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, PNodeSetup
 
 THREADS: Final = 2
 POLL_S: Final = 1.0
@@ -43,11 +43,9 @@ def gpu_network(bed: Testbed, pnodes: int, environment: Mapping[str, str]) -> Lo
     """Starts a network with a gateway, whose first PNode serves with llama.cpp's CPU backend, unless ``environment`` names a decoder."""
     find_installation(os.environ)
     bed.enter_context(patch.dict(os.environ, environment))
-    options: dict[str, Any] = {
-        "gateway": ("--listen", "127.0.0.1:0"),
-        "pnode_arguments": ("--serving-threads", str(THREADS)),
-    }
-    return bed.network(pnodes, THREADS, gpu=True, device=EMULATED, memory_bytes=_MEMORY_BYTES, **options)
+    setup = PNodeSetup(gpu=True, device=EMULATED, arguments=("--serving-threads", str(THREADS)))
+    gateway = "--listen", "127.0.0.1:0"
+    return bed.network(pnodes, THREADS, memory_bytes=_MEMORY_BYTES, gateway=gateway, pnode_setup=setup)
 
 
 def ask(address: str, path: str = "/v1/completions", **fields: Any) -> Reply:

@@ -32,6 +32,7 @@ from dcnr.documents.grounding.prompt import Excerpt, Setting, with_excerpts, wit
 from dcnr.errors import ComputeError
 from dcnr.gateway.text_models import TextModel, TextModels
 from dcnr.model.requests import Sampling
+from dcnr.runtime.local.supervisor import PNodeSetup
 from dcnr.runtime.local.switch import Switch
 
 PROMPTS: Final = tomllib.loads(files(__package__).joinpath("serve_prompts.toml").read_text("utf-8"))
@@ -74,7 +75,9 @@ class Pools:
                 await to_thread(switch.start)
                 stack.callback(switch.stop)
                 arguments += "--http-proxy", f"http://bench@{switch.address}"
-            local, _ = stack.enter_context(reopened(home, count, memory_bytes=memory_bytes, pnode_arguments=arguments))
+            local, _ = stack.enter_context(
+                reopened(home, count, memory_bytes=memory_bytes, pnode_setup=PNodeSetup(arguments=arguments))
+            )
             if pinned:
                 pin(local.pids, threads)
             net = await stack.enter_async_context(connect_async(local.address))

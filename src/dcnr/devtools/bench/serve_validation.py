@@ -22,6 +22,7 @@ from dcnr.devtools.bench.serve_pools import Pools, TimedResponse, pin, prompts_o
 from dcnr.errors import ComputeError
 from dcnr.gateway.text_models import TextModel, TextModels
 from dcnr.ids import PeerId
+from dcnr.runtime.local.supervisor import FaultSetup, OrchestratorSetup, PNodeSetup
 
 MODEL: Final = "HuggingFaceTB/SmolLM2-135M-Instruct"
 TOKENS: Final = 100
@@ -34,7 +35,12 @@ _GOALS: Final = {"first_text": (0, 1.5), "complete": (-1, 1.3)}
 async def validation(pools: Pools, rounds: int) -> AsyncGenerator[Figure]:
     async with AsyncExitStack() as stack:
         bed = stack.enter_context(Testbed())
-        local = bed.network(2, untrusted={1: ""}, split_for_speed=False, pnode_arguments=("--serving-threads", "1"))
+        local = bed.network(
+            2,
+            orchestrator_setup=OrchestratorSetup(split_for_speed=False),
+            pnode_setup=PNodeSetup(arguments=("--serving-threads", "1")),
+            fault_setup=FaultSetup(untrusted={1: ""}),
+        )
         pin(local.pids, 1)
         net, machine = await stack.enter_async_context(connect_async(local.address)), PeerId(local.pnodes[1].peer)
         await net.add_release(pools.model, NAME)

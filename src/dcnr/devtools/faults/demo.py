@@ -57,7 +57,7 @@ def demo(
     from dcnr.model.io.yaml_file import dump_network
     from dcnr.model.recipe.dataset import Manifest
     from dcnr.model.recipe.recipe import Recipe
-    from dcnr.runtime.local.supervisor import LocalNetwork
+    from dcnr.runtime.local.supervisor import LocalNetwork, PNodeSetup
 
     steps = steps or (LIAR_STEPS if liar else STEPS)
     Recipe(steps=steps, seed=seed)  # Refuse a wrong seed before any process is started.
@@ -73,7 +73,7 @@ def demo(
         home = Path(name)
         say(f"starting one orchestrator and {PNODES} PNodes with one thread each, as separate processes")
         gateway = ("--listen", "127.0.0.1:0") if has_packages() else ()
-        processes = LocalNetwork(home, PNODES, 1, gateway=gateway, name="PNode", first_number=1)
+        processes = LocalNetwork(home, PNODES, 1, gateway=gateway, pnode_setup=PNodeSetup(name="PNode", first_number=1))
         with processes as local, connect(local.address) as net:
             say(f"network at {local.address} after {time.monotonic() - begun:.1f} s")
             page = "".join(f"http://{child.address}/" for child in local.gateways)

@@ -36,7 +36,7 @@ from dcnr.protocol.session.events import (
     SessionEvent,
     StepDone,
 )
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import FaultSetup, LocalNetwork
 
 LIAR, TRUSTED = 0, 1
 KIND = "scaled"
@@ -141,7 +141,10 @@ def catch(steps: int, seed: int) -> bool:
 
 def _train(home: Path, steps: int, seed: int) -> tuple[Findings, RecomputationVerdict]:
     say("starting an orchestrator and four PNodes as a test network, where PNodes may misbehave")
-    with LocalNetwork(home / "network", 4, 1, untrusted=UNTRUSTED) as local, connect(local.address) as net:
+    with (
+        LocalNetwork(home / "network", 4, 1, fault_setup=FaultSetup(untrusted=UNTRUSTED)) as local,
+        connect(local.address) as net,
+    ):
         say(f"PNode {LIAR + 1} is untrusted. On purpose, it {TEXTS[KIND]}")
         say(f"PNode {TRUSTED + 1} is trusted, because the network's founder certifies it. The others are untrusted")
         findings = Findings(numbers={child.peer: number for number, child in enumerate(local.pnodes, 1)})

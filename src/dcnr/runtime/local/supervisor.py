@@ -1,8 +1,7 @@
 """A local network in child processes: orchestrators on one store and PNodes, each with its own home.
 
-No child survives the parent, even after a SIGKILL: each exits at the end of a pipe that only the parent holds. The parent never loads gRPC,
-so it can start processes at any time. :class:`LocalNetwork` starts and ends the children, :mod:`dcnr.runtime.local.restarting` restarts them, and
-``processes.json`` in the home lists them for other commands.
+No child survives the parent, even after a SIGKILL: each exits at the end of a pipe that only the parent holds. The
+parent never loads gRPC, so it can start processes at any time. :mod:`dcnr.runtime.local.restarting` restarts children.
 """
 
 from __future__ import annotations
@@ -16,9 +15,8 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
-from types import TracebackType
 from typing import IO, TYPE_CHECKING, ClassVar, Self
 
 from dcnr.base.platform import files, processes
@@ -36,7 +34,7 @@ PROCESSES = "processes.json"
 """File in the home of a local network with its current processes."""
 
 _READY_TIMEOUT_S = 180.0
-"""Deadline for a child to be ready. A PNode imports torch and measures kernels: 3 s alone, over 60 s on two cores with a load of 12."""
+"""Deadline for a child's start. A PNode imports torch and measures kernels: 3 s alone, over 60 s under heavy load."""
 _STOP_TIMEOUT_S = 5.0
 _LOG_TAIL_CHARACTERS = 2000
 _HOST_CHARACTERS = 20
@@ -51,11 +49,11 @@ class Child:
     home: Path
     process: ChildProcess
     lines: queue.Queue[bytes]
-    """Queue for the child process's first line on stdout, which reports that it is ready; empty bytes if it ended before."""
+    """Gets the child's first line on stdout, which reports that it is ready; empty bytes if it ended before."""
     started_at: float
     """Start time on the monotonic clock."""
     started: str
-    """Start time as the operating system records it, which detects a reused process id (:mod:`~dcnr.base.platform.process_start`)."""
+    """Start time as the operating system records it, which detects a reused process id."""
     log_from: int = 0
     """Position in the log file, in bytes, where the output of this process starts."""
     log_read: int = 0
@@ -72,7 +70,7 @@ class Child:
 
     @property
     def title(self) -> str:
-        """The child's name in messages; for a PNode the one that `dcnr nodes` shows. A generated name is only known once it is ready."""
+        """The child's name in messages; for a PNode that of `dcnr nodes`, which may only be known once it is ready."""
         if self.pnode_name is None:
             return self.name
         shown = readable(self.pnode_name) or (self.peer and invented(self.peer))
@@ -105,9 +103,7 @@ class Child:
             if line:
                 report = json.loads(line)
                 self.address, self.peer = report["address"], report["peer"]
-                # Processes of the first release report neither of these two.
-                self.listen = report.get("listen", self.address)
-                self.community = report.get("community", False)
+                self.listen, self.community = report["listen"], report["community"]
         return self.ready
 
     def log_tail(self) -> str:
@@ -148,26 +144,62 @@ class Child:
 
 LOOPBACK = ("127.", "localhost:", "[::1]:")
 """Prefixes of loopback addresses."""
+_ANY_PORT = "127.0.0.1:0"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OrchestratorSetup:
+    """The orchestrators of a local network. Fields without a description are options of `dcnr orchestrator`."""
+
+    count: int = 1
+    listen: str = _ANY_PORT
+    """The first orchestrator's address. The others use free ports of 127.0.0.1."""
+    mirror: str | None = None
+    charter: Path | None = None
+    upnp: bool = False
+    split_for_speed: bool = True
+    data_from: str = ""
+    """Comma-separated hosts from which data may be read. PNodes read from them too, unless they can be cut off."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PNodeSetup:
+    """The PNodes of a local network, with options of `dcnr pnode`. Only the first one gets those for a GPU."""
+
+    listen: str | None = _ANY_PORT
+    """Address and port range; ``None`` = the default of `dcnr pnode`."""
+    name: str = ""
+    """The machine's name. Its PNodes are NAME-0, NAME-1 and so on, counted from ``first_number``."""
+    first_number: int = 0
+    portable: bool = False
+    gpu: bool = False
+    device: str = "auto"
+    gpu_memory_bytes: int = 0
+    arguments: Sequence[str] = ()
+    """Further arguments of each `dcnr pnode`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FaultSetup:
+    """The faults that tests and demonstrations can inject into a local network."""
+
+    cuttable: bool = False
+    """Connections of PNodes pass through a :class:`~dcnr.runtime.local.switch.Switch` here, which is slower."""
+    untrusted: Mapping[int, str] = field(default_factory=dict)
+    """Untrusted PNodes by number, each with its `dcnr pnode --misbehave` or ''. Misbehavior founds a test network."""
 
 
 class LocalNetwork:
-    """A network of child processes on this machine. ``with LocalNetwork(home, pnodes=3) as net:`` starts them and waits until all are
-    ready.
+    """A network of child processes. ``with LocalNetwork(home) as net:`` starts them and waits until all are ready.
 
-    ``home`` contains ``orchestrator/`` (then ``orchestrator-1/`` and so on), ``pnode-<i>/`` and, unless ``store`` is given, ``store/``; an
-    existing one is continued. Raises :class:`Unavailable` with the end of a child's log if it cannot start; then no process is left.
+    ``home`` contains ``orchestrator/`` (then ``orchestrator-1/`` and so on), ``pnode-<i>/`` and, unless ``store`` is
+    given, ``store/``; an existing one is continued. Raises :class:`Unavailable` with the end of a child's log if it
+    cannot start; then no process is left.
 
-    - ``listen``: the first orchestrator's address; the others use free ports of 127.0.0.1. ``upnp``: map its port at the router.
-    - ``community``: the processes form a community, as they do anyway if other machines reach ``listen``.
-    - ``untrusted``: untrusted PNodes by number, each with its `dcnr pnode --misbehave` or ''. Misbehavior founds a test network.
-    - ``pnode_listen``: address and port range of the PNodes, as for `dcnr pnode --listen`; ``None`` = the default there.
-    - ``cuttable``: connections of PNodes pass through a :class:`~dcnr.runtime.local.switch.Switch` in this process, which is slower.
-    - ``data_from``: comma-separated hosts from which the processes may read data; if ``cuttable``, only orchestrators do.
-    - ``pnode_arguments``: further ones of each `dcnr pnode`. ``name``: the machine's; its PNodes are NAME-0, NAME-1 and so on.
-    - ``on_start``: called with each process when it is started and again when it is ready, but not for later restarts.
-    - ``gpu``, ``device``, ``gpu_memory_bytes``: the GPU of the first PNode, as for `dcnr pnode`. The others use none.
+    - ``community``: the processes form a community, as they do anyway if other machines reach an orchestrator.
     - ``gateway``: options of a `dcnr gateway` for this network; empty = there is none.
     - ``metrics``: the ``--metrics`` options of each orchestrator, and then of each PNode.
+    - ``on_start``: called with each process when it is started and again when it is ready, but not for later restarts.
     """
 
     main: ClassVar[str] = "dcnr.cli.main"
@@ -179,61 +211,32 @@ class LocalNetwork:
         pnodes: int = 3,
         threads: int = 1,
         *,
-        portable: bool = False,
-        orchestrators: int = 1,
         store: str | None = None,
-        mirror: str | None = None,
-        charter: Path | None = None,
-        listen: str = "127.0.0.1:0",
-        memory_bytes: int | None = None,
-        pnode_listen: str | None = "127.0.0.1:0",
-        cuttable: bool = False,
-        upnp: bool = False,
-        split_for_speed: bool = True,
-        data_from: str = "",
-        pnode_arguments: Sequence[str] = (),
-        name: str = "",
-        on_start: Callable[[Child], None] = lambda child: None,
         community: bool = False,
-        untrusted: Mapping[int, str] | None = None,
+        memory_bytes: int | None = None,
         gateway: Sequence[str] = (),
-        first_number: int = 0,
-        device: str = "auto",
-        gpu_memory_bytes: int = 0,
-        gpu: bool = False,
         metrics: Sequence[Sequence[str]] = (),
+        on_start: Callable[[Child], None] = lambda child: None,
+        orchestrator_setup: OrchestratorSetup | None = None,
+        pnode_setup: PNodeSetup | None = None,
+        fault_setup: FaultSetup | None = None,
     ) -> None:
         self.home = Path(home)
-        self._pnodes_at_start = pnodes
-        self._threads = threads
-        self.portable = portable
-        """Whether the PNodes that are started from now on use `--portable` kernels."""
-        self._gpu = ["--device", device, *(["--gpu-memory", str(gpu_memory_bytes)] if gpu_memory_bytes else [])]
-        self._gpu += ["--gpu"] if gpu else []
+        self._pnodes_at_start, self._threads, self._memory_bytes = pnodes, threads, memory_bytes
         self._store = store or str(self.home / "store")
-        self._listen = [listen] + ["127.0.0.1:0"] * (orchestrators - 1)
+        self._gateway, self._metrics, self._on_start = gateway, dict(enumerate(metrics)), on_start
+        self._orchestrator_setup = orchestrator_setup or OrchestratorSetup()
+        self.pnode_setup = pnode_setup or PNodeSetup()
+        """The setup of the PNodes that are started from now on."""
+        self._faults = fault_setup or FaultSetup()
+        listen = self._orchestrator_setup.listen
+        self._listen = [listen] + [_ANY_PORT] * (self._orchestrator_setup.count - 1)
         """The address on which each orchestrator of the local network listens, by number."""
-        self._community = community or bool(untrusted) or not listen.startswith(LOOPBACK)
-        self._untrusted = untrusted or {}
-        self._commands = ["127.0.0.1:0" if listen.startswith(LOOPBACK) else f"127.0.0.1:{listen.rpartition(':')[2]}"]
+        self._community = community or bool(self._faults.untrusted) or not listen.startswith(LOOPBACK)
+        self._commands = [_ANY_PORT if listen.startswith(LOOPBACK) else f"127.0.0.1:{listen.rpartition(':')[2]}"]
         """Loopback addresses on which the orchestrators of a community accept commands from this machine."""
         self._invite = self._untrusted_invite = ""
-        """Invites with which the PNodes join a community: the first for trusted PNodes, the second for untrusted ones."""
-        self._memory_bytes = memory_bytes
-        self._pnode_listen = pnode_listen
-        self._cuttable = cuttable
-        self._mirror = [] if mirror is None else ["--mirror", mirror]
-        self._charter = [] if charter is None else ["--charter", str(charter.absolute())]
-        self._upnp = ["--upnp"] if upnp else []
-        self._no_splits = [] if split_for_speed else ["--no-split-for-speed"]
-        self._data_from = ["--data-from", data_from] if data_from else []
-        self._pnode_arguments = list(pnode_arguments)
-        self._name = name
-        self._on_start = on_start
-        self._gateway = gateway
-        self._metrics = dict(enumerate(metrics))
-        self._first_number = first_number
-        """Number in the name of the first PNode."""
+        """Invites with which trusted and untrusted PNodes join a community."""
         self._switch: Switch | None = None
         self._exit_stack = ExitStack()
         self._recorded = False
@@ -247,17 +250,15 @@ class LocalNetwork:
         self.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.stop()
 
     def start(self) -> None:
         try:
             self._exit_stack.enter_context(FORK_SERVERS.hold())
             if self._pnodes_at_start:  # To load torch takes longest.
-                FORK_SERVERS.prepare(self._environment(), computing(self._threads, self.portable))
-            if self._cuttable:
+                FORK_SERVERS.prepare(self._environment(), computing(self._threads, self.pnode_setup.portable))
+            if self._faults.cuttable:
                 from dcnr.runtime.local.switch import Switch  # Import it only here, because it loads asyncio.
 
                 self._switch = Switch()
@@ -273,7 +274,7 @@ class LocalNetwork:
             if self._community:
                 self._commands = [child.address for child in self.orchestrators]
                 self._invite = _invite(self._commands[0], trusted=True)
-                if self._untrusted:
+                if self._faults.untrusted:
                     self._untrusted_invite = _invite(self._commands[0], trusted=False)
             for number in range(self._pnodes_at_start):
                 self.pnodes.append(self._spawn_pnode(number))
@@ -343,7 +344,7 @@ class LocalNetwork:
         return child
 
     def start_again(self, previous: Child) -> Child:
-        """Start a process in place of another one, which is killed if it still runs. Does not wait until it is ready."""
+        """Start a process in place of another, which is killed if it still runs. Does not wait until it is ready."""
         previous.kill()
         if previous in self.orchestrators:
             number = self.orchestrators.index(previous)
@@ -372,7 +373,7 @@ class LocalNetwork:
         return self.orchestrators[number].pid
 
     def stop(self) -> None:
-        """Send SIGTERM to all processes, orchestrators last, so that they can leave, and then SIGKILL to those that still run."""
+        """Send SIGTERM to all processes, orchestrators last, so that they can leave, and then SIGKILL to the rest."""
         for children in ([*self.gateways, *self.pnodes], self.orchestrators):
             deadline = time.monotonic() + _STOP_TIMEOUT_S
             for child in children:
@@ -382,9 +383,7 @@ class LocalNetwork:
                     child.reap(max(0.1, deadline - time.monotonic()))
                 except subprocess.TimeoutExpired:
                     child.kill()
-        self.gateways = []
-        self.pnodes = []
-        self.orchestrators = []
+        self.orchestrators, self.pnodes, self.gateways = [], [], []
         if self._switch is not None:
             self._switch.stop()
             self._switch = None
@@ -414,18 +413,25 @@ class LocalNetwork:
     # --- children ------------------------------------------------------------------------------------------
 
     def _spawn_orchestrator(self, number: int) -> Child:
-        name = f"orchestrator-{number}" if number else "orchestrator"
+        setup = self._orchestrator_setup
         # Several orchestrators find each other in the store.
-        arguments = ["orchestrator", "--listen", self._listen[number], "--store", self._store, *self._no_splits]
-        arguments += self._metrics.get(number, ())
-        if self._community:
-            arguments += ["--commands", self._commands[number]]
-        if any(self._untrusted.values()):
-            arguments += ["--charter", str(self._test_charter())]
-        return self._spawn(name, [*arguments, *self._mirror, *self._charter, *self._upnp, *self._data_from])
+        options = as_arguments(
+            listen=self._listen[number],
+            store=self._store,
+            commands=self._community and self._commands[number],
+            charter=setup.charter.absolute() if setup.charter else self._test_charter(),
+            mirror=setup.mirror,
+            upnp=setup.upnp,
+            no_split_for_speed=not setup.split_for_speed,
+            data_from=setup.data_from or None,
+        )
+        name = f"orchestrator-{number}" if number else "orchestrator"
+        return self._spawn(name, ["orchestrator", *options, *self._metrics.get(number, ())])
 
-    def _test_charter(self) -> Path:
-        """The charter of a test network. It names the first orchestrator."""
+    def _test_charter(self) -> Path | None:
+        """The charter of a test network, which names the first orchestrator; ``None`` = no PNode misbehaves."""
+        if not any(self._faults.untrusted.values()):
+            return None
         file = self.home / "charter.json"
         if not file.exists():
             key = _output("identity", "show", "--home", str(self.home / "orchestrator")).strip()
@@ -433,29 +439,25 @@ class LocalNetwork:
         return file
 
     def _spawn_pnode(self, number: int) -> Child:
-        invite = self._untrusted_invite if number in self._untrusted else self._invite
-        bootstrap = () if invite else ("--bootstrap", self.address)
-        arguments = ["pnode", *bootstrap, "--threads", str(self._threads)]
-        arguments += self._metrics.get(len(self._listen) + number, ())
-        if kind := self._untrusted.get(number):
-            arguments += ["--misbehave", kind]
-        arguments += self._pnode_arguments + (["--device", "cpu"] if number else self._gpu)
-        machine = self._name or ("" if self._community else socket.gethostname()[:_HOST_CHARACTERS])
-        if pnode_name := machine and f"{machine}-{self._first_number + number}":
-            arguments.append(f"--name={pnode_name}")
-        if self.portable:
-            arguments.append("--portable")
-        if self._pnode_listen is not None:
-            arguments += ["--listen", self._pnode_listen]
-        if self._memory_bytes is not None:
-            arguments += ["--memory", str(self._memory_bytes)]
-        name = f"pnode-{number}"
-        if self._switch is not None:
-            arguments += ["--http-proxy", f"http://{name}@{self._switch.address}"]
-        else:
-            arguments += self._data_from
-        if self._switch is None and number not in self._untrusted and not self._store.startswith("s3://"):
-            arguments += ["--store", self._store]
+        setup, untrusted, switch, name = self.pnode_setup, self._faults.untrusted, self._switch, f"pnode-{number}"
+        invite = self._untrusted_invite if number in untrusted else self._invite
+        machine = setup.name or ("" if self._community else socket.gethostname()[:_HOST_CHARACTERS])
+        pnode_name = machine and f"{machine}-{setup.first_number + number}"
+        options = as_arguments(
+            bootstrap=not invite and self.address,
+            threads=self._threads,
+            memory=self._memory_bytes,
+            listen=setup.listen,
+            portable=setup.portable,
+            misbehave=untrusted.get(number),
+            http_proxy=switch and f"http://{name}@{switch.address}",
+            data_from=None if switch else self._orchestrator_setup.data_from or None,
+            store=not (switch or number in untrusted or self._store.startswith("s3://")) and self._store,
+        )
+        gpu = as_arguments(device=setup.device, gpu_memory=setup.gpu_memory_bytes or None, gpu=setup.gpu)
+        options += ["--device", "cpu"] if number else gpu
+        options += [f"--name={pnode_name}"] if pnode_name else []
+        arguments = ["pnode", *self._metrics.get(len(self._listen) + number, ()), *setup.arguments, *options]
         # Only orchestrators get the keys of a store elsewhere.
         # Everybody on the machine can read the arguments of a process, and an invite has a key.
         # Without a community, all PNodes are on this machine and have one numeric class.
@@ -485,7 +487,7 @@ class LocalNetwork:
         without: str | None = None,
         secrets: Mapping[str, str] | None = None,
     ) -> Child:
-        """Start a child. ``without``: a prefix of environment variables that it does not get; ``secrets``: variables for it alone."""
+        """Start a child. ``without``: a prefix of variables that it does not get; ``secrets``: variables for it."""
         home = self.home / name
         files.make_private_folder(home)
         environment = self._environment() | {**(secrets or {})}
@@ -514,14 +516,22 @@ class LocalNetwork:
             if time.monotonic() - begun >= _READY_TIMEOUT_S:
                 raise Unavailable(f"{child.title} was not ready within {_READY_TIMEOUT_S:g} s; its log is {child.log}")
             child.process.wait()
-            raise Unavailable(
-                f"{child.title} ended with exit code {child.process.returncode} before it was ready:\n{child.log_tail()}"
-            )
+            ended = f"{child.title} ended with exit code {child.process.returncode} before it was ready"
+            raise Unavailable(f"{ended}:\n{child.log_tail()}")
         self.record()
 
 
+def as_arguments(**values: object) -> list[str]:
+    """Spells options for a child. ``True`` gives a switch; ``None`` and ``False`` leave the option out."""
+    words: list[str] = []
+    for name, value in values.items():
+        if value is not None and value is not False:
+            words += [f"--{name.replace('_', '-')}", *([] if value is True else [str(value)])]
+    return words
+
+
 def _invite(address: str, *, trusted: bool) -> str:
-    """Get an invite from an orchestrator of this machine. ``trusted``: PNodes that join with it are trusted, with this user as operator."""
+    """Get an invite from an orchestrator of this machine. ``trusted``: this user certifies the PNodes that join."""
     # PNodes may be added as long as the network runs.
     options = ("invite", "--uses", "1000", "--days", "36500", "--network", address, "--json")
     try:
@@ -534,7 +544,7 @@ def _invite(address: str, *, trusted: bool) -> str:
 
 
 def _output(*arguments: str) -> str:
-    """Run a `dcnr` command and return its stdout. It runs in a child process, because this one must not load gRPC."""
+    """Run a `dcnr` command in a child process, because this one must not load gRPC, and return its stdout."""
     with FORK_SERVERS.running("dcnr.cli.main", arguments, os.environ, ORCHESTRATOR) as (process, errors):
         if process.wait(_READY_TIMEOUT_S) != 0:  # Its few lines fit into the pipe.
             raise Unavailable(f"`dcnr {' '.join(arguments[:2])}` failed: {errors()}")
@@ -542,7 +552,7 @@ def _output(*arguments: str) -> str:
 
 
 def _read_first_line(stdout: IO[bytes], lines: queue.Queue[bytes]) -> None:
-    """Pass on the first line (empty if the child ended before it), then continue to read, so that the pipe never fills."""
+    """Pass on the first line (empty if the child ended before it), then read on, so that the pipe never fills."""
     with stdout:
         lines.put(stdout.readline())
         while stdout.read(1 << 16):
