@@ -6,7 +6,8 @@ import inspect
 from collections.abc import Callable, Mapping
 from copy import copy
 from dataclasses import fields
-from typing import Annotated, Any, get_args
+from functools import wraps
+from typing import Annotated, Any, get_args, get_type_hints
 
 import typer
 
@@ -100,6 +101,25 @@ def adding(generated: list[inspect.Parameter]) -> Callable[[Command], Command]:
     def decorate(command: Command) -> Command:
         *own, _rest = inspect.signature(command, eval_str=True).parameters.values()
         return _with_parameters(command, [*own, *generated])
+
+    return decorate
+
+
+def flag_group(name: str) -> Callable[[Command], Command]:
+    """Makes a flag of each field of the dataclass that is a command's parameter ``name``, and passes an instance."""
+
+    def decorate(command: Command) -> Command:
+        own = dict(inspect.signature(command, eval_str=True).parameters)
+        group = own.pop(name).annotation
+        hints = get_type_hints(group, include_extras=True)
+        flags = [flag.replace(annotation=hints[flag.name]) for flag in inspect.signature(group).parameters.values()]
+
+        @wraps(command)
+        def grouped(**values: Any) -> None:
+            values[name] = group(**{flag.name: values.pop(flag.name) for flag in flags})
+            command(**values)
+
+        return _with_parameters(grouped, [*own.values(), *flags])
 
     return decorate
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib.util
 import sys
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 from urllib.parse import urlsplit
@@ -15,14 +15,8 @@ import typer
 from dcnr.base.installation import extra_command
 from dcnr.base.platform.shell import quote
 from dcnr.cli.connection import find_network
-from dcnr.cli.domain import (
-    AcceptTermsOption,
-    AcmeDirectoryOption,
-    DomainOption,
-    record_consent,
-    require_ports,
-)
-from dcnr.cli.flags import headings
+from dcnr.cli.domain import AcceptTermsOption, AcmeDirectoryOption, DomainOption, record_consent, require_ports
+from dcnr.cli.flags import flag_group, headings
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable, UsageError
@@ -42,29 +36,6 @@ KEYS = "api-keys"
 """Name of the file with API keys in a gateway's home folder."""
 _ACCESS = "local-access"
 """Name of the file in its home folder in which the gateway of `dcnr up` reports its :class:`~dcnr.gateway.local_access.LocalAccess`."""
-AllowOriginOption = Annotated[
-    str,
-    typer.Option(
-        metavar="ORIGIN,...",
-        help="Web pages that may call the API from a browser (CORS), such as https://chat.example.org; * allows all.",
-    ),
-]
-PublicUrlOption = Annotated[
-    str,
-    typer.Option(
-        metavar="URL",
-        help="Address at which people reach the gateway, such as https://chat.example.org, for their links. Requests then need a key.",
-    ),
-]
-TlsCertOption = Annotated[
-    Path | None,
-    typer.Option(
-        metavar="FILE", help="Serve HTTPS with this certificate chain (PEM). It is read again when it changes."
-    ),
-]
-TlsKeyOption = Annotated[
-    Path | None, typer.Option(metavar="FILE", help="The certificate's private key (PEM). Default: in the same file.")
-]
 ApiKeyFileOption = Annotated[
     Path | None,
     typer.Option(
@@ -111,7 +82,7 @@ def warn_of_plain_http(url: str) -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exposure:
-    """How a gateway is reached: the options that `dcnr gateway`, `dcnr up` and `dcnr standby` share."""
+    """How a gateway is reached."""
 
     listen: str
     public_url: str
@@ -168,6 +139,48 @@ class Exposure:
 
         url = self.public_url or reachable_url("https" if self.tls else "http", address)
         return url if self.tls or is_local(address) else LanHttps(home).secured(url, address)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AccessFlags:
+    """The flags for a gateway that `dcnr gateway`, `dcnr up` and `dcnr standby` share."""
+
+    domain: DomainOption = ""
+    accept_terms: AcceptTermsOption = False
+    acme_directory: AcmeDirectoryOption = ""
+    public_url: Annotated[
+        str,
+        typer.Option(
+            metavar="URL",
+            help="Address at which people reach the gateway, such as https://chat.example.org, for their links. Requests then need a key.",
+        ),
+    ] = ""
+    tls_cert: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help="Serve HTTPS with this certificate chain (PEM). It is read again when it changes."
+        ),
+    ] = None
+    tls_key: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="The certificate's private key (PEM). Default: in the same file."),
+    ] = None
+    api_key_file: ApiKeyFileOption = None
+    allow_origin: Annotated[
+        str,
+        typer.Option(
+            metavar="ORIGIN,...",
+            help="Web pages that may call the API from a browser (CORS), such as https://chat.example.org; * allows all.",
+        ),
+    ] = ""
+
+    def exposure(self, listen: str, home: Path) -> Exposure:
+        """Checks the flags for a gateway with the folder ``home``, as :meth:`Exposure.of` does."""
+        domain = domain_of(self.domain, self.acme_directory, home)
+        return Exposure.of(listen, self.public_url, self.tls_cert, self.tls_key, domain, self.accept_terms)
+
+
+ACCESS_FLAGS = " ".join(flag.name for flag in fields(AccessFlags))
 
 
 def offers(url: str) -> str:
@@ -253,7 +266,9 @@ class CommunityKeys:
         "Access": "listen domain accept_terms acme_directory public_url tls_cert tls_key api_key_file allow_host allow_origin"
     }
 )
+@flag_group("access")
 def gateway(
+    access: AccessFlags,
     listen: Annotated[
         str,
         typer.Option(
@@ -261,14 +276,7 @@ def gateway(
             help="Address to listen on, as HOST:PORT. If other machines reach it, or in a community, requests need an API key.",
         ),
     ] = LISTEN,
-    domain: DomainOption = "",
-    accept_terms: AcceptTermsOption = False,
-    acme_directory: AcmeDirectoryOption = "",
-    public_url: PublicUrlOption = "",
-    tls_cert: TlsCertOption = None,
-    tls_key: TlsKeyOption = None,
     network: NetworkOption = None,
-    api_key_file: ApiKeyFileOption = None,
     allow_host: Annotated[
         str,
         typer.Option(
@@ -276,7 +284,6 @@ def gateway(
             help="Further host names that clients may use for a loopback address, such as host.docker.internal.",
         ),
     ] = "",
-    allow_origin: AllowOriginOption = "",
     serve_precision: ServePrecisionOption = "",
     home: Annotated[
         Path | None,
@@ -284,13 +291,11 @@ def gateway(
     ] = None,
 ) -> None:
     """Serve the OpenAI-compatible API, chat page and dashboard."""
-    listen, origins = parse_listen(listen), parse_origins(allow_origin)
+    listen, origins = parse_listen(listen), parse_origins(access.allow_origin)
     check_precision(serve_precision)
     folder = home or state_folder() / "gateway"
-    exposure = Exposure.of(
-        listen, public_url, tls_cert, tls_key, domain_of(domain, acme_directory, folder), accept_terms
-    )
-    file = api_key_file or (folder / KEYS if exposure.needs_keys else None)
+    exposure = access.exposure(listen, folder)
+    file = access.api_key_file or (folder / KEYS if exposure.needs_keys else None)
     network_address = find_network(network)
     keys = open_keys(exposure.url(listen), file)
     from dcnr.cli.planning.community_training import forecast

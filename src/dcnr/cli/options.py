@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from dcnr.base.privacy import Audience
-from dcnr.model.lora import BASE_PRECISIONS
+from dcnr.model.lora import BASE_PRECISIONS, LoRA
 from dcnr.model.recipe.recipe import OPTIMIZERS
 
 # --- of most commands ----------------------------------------------------------------------------------------
@@ -52,27 +53,35 @@ OptimizerOption = Annotated[
 MomentumOption = Annotated[
     float | None, typer.Option("--momentum", help="Momentum of sgd and muon. Default: 0.95 for muon, 0 for sgd.")
 ]
-LoraOption = Annotated[
-    bool,
-    typer.Option("--lora", help="Train low-rank adapters on frozen weights."),
-]
-LoraRankOption = Annotated[int | None, typer.Option("--lora-rank", help="Rank. Default: 8; with --links home 2.")]
-LoraAlphaOption = Annotated[
-    float | None,
-    typer.Option("--lora-alpha", help="Scale is alpha / rank. Default: twice the rank; with --links home at least 16."),
-]
-LoraTargetsOption = Annotated[
-    str,
-    typer.Option("--lora-targets", metavar="NAME,...", help="Such as q,k,v,o,up,gate,down (the default)."),
-]
-BasePrecisionOption = Annotated[
-    str | None,
-    typer.Option(
-        "--base-precision",
-        help="Of the frozen weights: int8 or float32. Default: int8 if possible.",
-        autocompletion=lambda: list(BASE_PRECISIONS),
-    ),
-]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LoraFlags:
+    """``--lora`` and its options, each of which implies it."""
+
+    lora: Annotated[bool, typer.Option("--lora", help="Train low-rank adapters on frozen weights.")] = False
+    lora_rank: Annotated[int | None, typer.Option(help="Rank. Default: 8; with --links home 2.")] = None
+    lora_alpha: Annotated[
+        float | None,
+        typer.Option(help="Scale is alpha / rank. Default: twice the rank; with --links home at least 16."),
+    ] = None
+    lora_targets: Annotated[
+        str, typer.Option(metavar="NAME,...", help="Such as q,k,v,o,up,gate,down (the default).")
+    ] = ""
+    base_precision: Annotated[
+        str | None,
+        typer.Option(
+            help="Of the frozen weights: int8 or float32. Default: int8 if possible.",
+            autocompletion=lambda: list(BASE_PRECISIONS),
+        ),
+    ] = None
+
+    def parsed(self) -> LoRA | None:
+        """The LoRA settings; ``None`` = no flag was given. Raises :class:`UsageError`."""
+        if self == LoraFlags():
+            return None
+        return LoRA(self.lora_rank, self.lora_alpha, self.lora_targets, self.base_precision)
+
 
 # --- of data -------------------------------------------------------------------------------------------------
 

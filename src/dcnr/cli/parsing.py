@@ -15,7 +15,6 @@ from dcnr.base.limits import GROUP_SECRET_DIGITS
 from dcnr.community.membership.invite import SCHEME, Invite, is_invite, parse_invite
 from dcnr.errors import UsageError
 from dcnr.model.graph import Definition
-from dcnr.model.lora import LoRA
 from dcnr.model.recipe.recipe import OPTIMIZERS, Optimizer
 from dcnr.runtime.home.addresses import hide_argument, parse_listen
 
@@ -106,12 +105,3 @@ def make_optimizer(kind: str, **options: float | str | None) -> Optimizer:
             raise UsageError(f"--betas takes two numbers separated by a comma, found {betas!r}") from None
         given["betas"] = (first, second)
     return OPTIMIZERS[kind](**given)
-
-
-def make_lora(
-    wanted: bool, rank: int | None, alpha: float | None, targets: str, base_precision: str | None
-) -> LoRA | None:
-    """Builds the LoRA settings from ``--lora`` and its options, each of which implies it. Raises :class:`UsageError`."""
-    if not wanted and rank is None and alpha is None and not targets and base_precision is None:
-        return None
-    return LoRA(rank, alpha, targets, base_precision)

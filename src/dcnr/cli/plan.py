@@ -12,20 +12,9 @@ import typer
 
 from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import open_client
-from dcnr.cli.flags import headings, training_flags
-from dcnr.cli.options import (
-    BasePrecisionOption,
-    JsonOption,
-    LoraAlphaOption,
-    LoraOption,
-    LoraRankOption,
-    LoraTargetsOption,
-    MomentumOption,
-    NetworkOption,
-    OptimizerOption,
-    PnodesOption,
-)
-from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns
+from dcnr.cli.flags import flag_group, headings, training_flags
+from dcnr.cli.options import JsonOption, LoraFlags, MomentumOption, NetworkOption, OptimizerOption, PnodesOption
+from dcnr.cli.parsing import make_optimizer, parse_columns
 from dcnr.cli.show.output import Verbose, print_json
 from dcnr.cli.show.plan import print_pipeline, print_session
 from dcnr.client.train_options import TrainOptions
@@ -47,6 +36,7 @@ if TYPE_CHECKING:
         PARALLELISM: "",
     }
 )
+@flag_group("lora")
 @training_flags(
     "steps",
     "epochs",
@@ -81,11 +71,8 @@ def plan(
             help="The files' names for the parts of a chat example, as in prompt=Frage.",
         ),
     ] = None,
-    lora: LoraOption = False,
-    lora_rank: LoraRankOption = None,
-    lora_alpha: LoraAlphaOption = None,
-    lora_targets: LoraTargetsOption = "",
-    base_precision: BasePrecisionOption = None,
+    *,
+    lora: LoraFlags,
     pnodes: PnodesOption = None,
     optimizer: OptimizerOption = "adamw",
     momentum: MomentumOption = None,
@@ -115,7 +102,7 @@ def plan(
         model,
         data,
         optimizer=make_optimizer(optimizer, momentum=momentum),
-        lora=make_lora(lora, lora_rank, lora_alpha, lora_targets, base_precision),
+        lora=lora.parsed(),
         columns=parse_columns(column or ()),
         unchosen=("lr",),
         **{name: value for name, value in options.items() if value is not None},

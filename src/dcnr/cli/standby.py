@@ -14,26 +14,9 @@ import typer
 
 from dcnr.cli.charter import write_new
 from dcnr.cli.connection import leave_note, standby_address
-from dcnr.cli.domain import (
-    AcceptTermsOption,
-    AcmeDirectoryOption,
-    DomainOption,
-)
-from dcnr.cli.flags import headings
+from dcnr.cli.flags import flag_group, headings
 from dcnr.cli.founding.questions import parse_yes, prompt
-from dcnr.cli.gateway import (
-    KEYS,
-    STANDBY_LISTEN,
-    AllowOriginOption,
-    ApiKeyFileOption,
-    Exposure,
-    PublicUrlOption,
-    TlsCertOption,
-    TlsKeyOption,
-    offers,
-    open_keys,
-    parse_origins,
-)
+from dcnr.cli.gateway import ACCESS_FLAGS, KEYS, STANDBY_LISTEN, AccessFlags, offers, open_keys, parse_origins
 from dcnr.cli.identity import open_identity
 from dcnr.cli.metrics import MetricsOption, open_metrics
 from dcnr.cli.options import SplitForSpeedOption
@@ -42,7 +25,6 @@ from dcnr.cli.show.charter import print_changes, say_next
 from dcnr.cli.show.output import duration, printable, say, warn
 from dcnr.cli.show.standbys import advise_on_replaced
 from dcnr.errors import DCNRError, Refused, Unavailable, UnknownName, UsageError
-from dcnr.gateway.https.domain import domain_of
 from dcnr.runtime.home.addresses import parse_listen
 from dcnr.runtime.process.state import joined_home, standby_home
 
@@ -64,25 +46,19 @@ _CATCH_UP_S = 86400.0
     {
         "Resources": "disk up down pnode_home home",
         "Connections": "listen metrics",
-        "OpenAI-compatible API and pages": "http domain accept_terms acme_directory public_url tls_cert tls_key api_key_file allow_origin",
+        "OpenAI-compatible API and pages": f"http {ACCESS_FLAGS}",
         "After a takeover": "split_for_speed",
     }
 )
+@flag_group("access")
 def standby(
+    access: AccessFlags,
     invite: Annotated[
         str | None,
         typer.Argument(help="An invite of the community, or a file that has it. Only needed the first time."),
     ] = None,
     listen: Annotated[str, typer.Option(metavar="ADDR", help="Address for PNodes, as HOST:PORT.")] = "0.0.0.0:50050",
     http: Annotated[str, typer.Option(metavar="ADDR", help="Address of the gateway, as HOST:PORT.")] = STANDBY_LISTEN,
-    domain: DomainOption = "",
-    accept_terms: AcceptTermsOption = False,
-    acme_directory: AcmeDirectoryOption = "",
-    public_url: PublicUrlOption = "",
-    tls_cert: TlsCertOption = None,
-    tls_key: TlsKeyOption = None,
-    api_key_file: ApiKeyFileOption = None,
-    allow_origin: AllowOriginOption = "",
     disk: Annotated[str, typer.Option(metavar="SIZE", help="Limit for the mirror, such as 20G. Default: none.")] = "",
     up: Annotated[
         str, typer.Option(metavar="RATE", help="Bytes per second to send, for weights and relaying, such as 600K.")
@@ -107,15 +83,8 @@ def standby(
     folder, listen = home or standby_home(), parse_listen(listen)
     limits = parse_limits({name: value for name, value in {"disk": disk, "up": up, "down": down}.items() if value})
     target = read_invite(invite) if invite else None
-    exposure = Exposure.of(
-        parse_listen(http, "--http"),
-        public_url,
-        tls_cert,
-        tls_key,
-        domain_of(domain, acme_directory, folder),
-        accept_terms,
-    )
-    keys = open_keys(exposure.url(exposure.listen), api_key_file or folder / KEYS)
+    exposure = access.exposure(parse_listen(http, "--http"), folder)
+    keys = open_keys(exposure.url(exposure.listen), access.api_key_file or folder / KEYS)
     from dcnr.cli.planning.community_training import forecast
     from dcnr.gateway.process import GatewayOptions
     from dcnr.orchestrator.process.standby import StandbyOptions
@@ -129,7 +98,7 @@ def standby(
         listen=exposure.listen,
         home=folder,
         keys=keys,
-        origins=parse_origins(allow_origin),
+        origins=parse_origins(access.allow_origin),
         public_url=exposure.public_url,
         tls=exposure.tls,
         certificate=exposure.managed_certificate(),

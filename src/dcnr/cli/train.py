@@ -9,25 +9,21 @@ import typer
 
 from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import open_client
-from dcnr.cli.flags import TRAINING, headings, training_flags
+from dcnr.cli.flags import TRAINING, flag_group, headings, training_flags
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import (
-    BasePrecisionOption,
     ClassesOption,
     DataFromOption,
     JsonOption,
     LogDirOption,
-    LoraAlphaOption,
-    LoraOption,
-    LoraRankOption,
-    LoraTargetsOption,
+    LoraFlags,
     MomentumOption,
     NetworkOption,
     OptimizerOption,
     SkipOption,
     YesOption,
 )
-from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns, read_model
+from dcnr.cli.parsing import make_optimizer, parse_columns, read_model
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import print_json, say, warn
 from dcnr.cli.vote import open_after_training
@@ -89,6 +85,7 @@ def refuse_idle(options: TrainOptions) -> None:
         PARALLELISM: "",
     }
 )
+@flag_group("lora")
 @training_flags(*TRAINING)
 def train(
     model: Annotated[
@@ -119,11 +116,8 @@ def train(
             hidden=True, help="Number of PNodes that train each VNode at the same time; this version has only 1."
         ),
     ] = 1,
-    lora: LoraOption = False,
-    lora_rank: LoraRankOption = None,
-    lora_alpha: LoraAlphaOption = None,
-    lora_targets: LoraTargetsOption = "",
-    base_precision: BasePrecisionOption = None,
+    *,
+    lora: LoraFlags,
     optimizer: OptimizerOption = "adamw",
     lr: Annotated[
         float | None, typer.Option(help="Peak learning rate. Default: 0.0003; with LoRA up to 0.001.")
@@ -199,7 +193,7 @@ def train(
             optimizer, lr=lr, betas=betas, eps=eps, weight_decay=weight_decay, momentum=momentum
         ),
         "schedule": Schedule(kind=schedule, warmup=warmup or 0, min_lr=min_lr),
-        "lora": make_lora(lora, lora_rank, lora_alpha, lora_targets, base_precision),
+        "lora": lora.parsed(),
         "unchosen": [name for name, value in (("lr", lr), ("warmup", warmup)) if value is None],
     }
     # Report mistakes in options and files before a missing network.

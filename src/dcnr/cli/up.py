@@ -5,46 +5,25 @@ from __future__ import annotations
 import threading
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
 from dcnr.base.platform import files, processes
 from dcnr.base.platform.durable import sync_folder
 from dcnr.cli.connection import every_network, up_note
-from dcnr.cli.domain import (
-    AcceptTermsOption,
-    AcmeDirectoryOption,
-    DomainOption,
-)
-from dcnr.cli.flags import headings, pnode_flags, pnode_keywords, spelled
-from dcnr.cli.gateway import (
-    KEYS,
-    LISTEN,
-    AllowOriginOption,
-    ApiKeyFileOption,
-    CommunityKeys,
-    Exposure,
-    PublicUrlOption,
-    TlsCertOption,
-    TlsKeyOption,
-    offers,
-    open_keys,
-    parse_origins,
-)
+from dcnr.cli.flags import flag_group, headings, pnode_flags, pnode_keywords, spelled
+from dcnr.cli.gateway import ACCESS_FLAGS, KEYS, LISTEN, AccessFlags, CommunityKeys, offers, open_keys, parse_origins
 from dcnr.cli.metrics import metrics_of_children
 from dcnr.cli.options import ORCHESTRATOR, MirrorOption, SplitForSpeedOption, StoreOption, TablesFromOption, UpnpOption
 from dcnr.cli.service.down import detach_network
 from dcnr.cli.show.output import say, warn
 from dcnr.cli.show.standbys import advise_founder
+from dcnr.cli.show.up import print_network, report_log, report_start
 from dcnr.errors import AddressInUse, Unavailable, UsageError
-from dcnr.gateway.https.domain import domain_of
 from dcnr.runtime.home.addresses import PORT_MOST, parse_hosts, parse_listen, parse_ports
 from dcnr.runtime.home.ports import is_free
 from dcnr.runtime.process.state import state_folder
-
-if TYPE_CHECKING:
-    from dcnr.runtime.local.supervisor import Child
 
 WATCH_S = 0.2
 """How often `dcnr up` checks whether a process has ended. A check takes microseconds, and a restart waits for it."""
@@ -53,8 +32,8 @@ _OF_NETWORK = ("memory", "threads", "gpu", "device", "gpu_memory", "portable", "
 
 
 def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
-    """Parses ``--pnode-ports``. Raises :class:`UsageError` if there are fewer ports than PNodes, and :class:`AddressInUse` if too few are
-    free. ``listen``: the address of the orchestrator."""
+    """Parses ``--pnode-ports``. ``listen``: the address of the orchestrator. Raises :class:`UsageError` if there are
+    fewer ports than PNodes, and :class:`AddressInUse` if too few are free."""
     ports = parse_ports(text, "--pnode-ports")
     if "-" not in text:
         ports = range(ports.start, min(ports.start + pnodes, PORT_MOST + 1))
@@ -63,22 +42,62 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
     taken = [port for port in ports if listen.endswith(f":{port}") or not is_free(port)]
     if len(ports) - len(taken) < pnodes:
         raise AddressInUse(
-            f"--pnode-ports {text}: the orchestrator or another program uses {', '.join(map(str, taken))}, so too few ports are "
-            "free for the PNodes: choose other ports or a larger range"
+            f"--pnode-ports {text}: the orchestrator or another program uses {', '.join(map(str, taken))}, "
+            "so too few ports are free for the PNodes: choose other ports or a larger range"
         )
     return ports
+
+
+class _Gateway:
+    """The gateway of `dcnr up`, if its flags ask for one. Raises :class:`DCNRError` for mistakes in them."""
+
+    def __init__(self, http: str | None, access: AccessFlags, home: Path) -> None:
+        from dcnr.runtime.local.supervisor import as_arguments
+
+        self._home, self._keys, self._exposure = home, CommunityKeys(home), None
+        self._key_file = access.api_key_file and access.api_key_file.absolute()
+        passed = {
+            "allow_origin": ",".join(parse_origins(access.allow_origin)),
+            "public_url": access.public_url,
+            "tls_cert": access.tls_cert and access.tls_cert.absolute(),
+            "tls_key": access.tls_key and access.tls_key.absolute(),
+            "api_key_file": self._key_file,
+        }
+        if http is not None or access.domain:
+            http = LISTEN if http is None else parse_listen(http, "--http")
+            self._exposure = access.exposure(http, home)
+            self._key_file = self._key_file or (home / KEYS if self._exposure.needs_keys else None)
+            passed.update(
+                listen=http, api_key_file=self._key_file, domain=access.domain, acme_directory=access.acme_directory
+            )
+        elif given := [name for name, value in passed.items() if value]:
+            raise UsageError(f"{spelled(given[0])} needs --http")
+        self.arguments = as_arguments(**{name: value for name, value in passed.items() if value})
+
+    def open_keys(self) -> None:
+        if self._exposure is not None:
+            open_keys(self._exposure.url(self._exposure.listen), self._key_file)
+
+    def announce(self, address: str = "") -> None:
+        """Tells how to reach the running gateway. ``address``: the one that it has reported, if that is known."""
+        if self._exposure is not None:
+            address = address or self._exposure.listen
+            say(offers(self._exposure.url_of_child(address, self._home)))
+            if self._key_file is None:
+                self._keys.tell_reported(self._exposure.url(address))
 
 
 @headings(
     {
         "PNodes": "pnodes threads memory gpu device gpu_memory cache_limit name portable low_priority",
-        "OpenAI-compatible API and dashboard": "http domain accept_terms acme_directory public_url tls_cert tls_key api_key_file allow_origin",
+        "OpenAI-compatible API and dashboard": f"http {ACCESS_FLAGS}",
         "Connections and community": "listen pnode_ports upnp charter orchestrators",
         "Storage and data": "home store mirror data_from",
         "Inference": "split_for_speed",
         "Monitoring": "metrics",
     }
 )
+@flag_group("access")
 @pnode_flags(
     "up",
     threads={"help": "Threads of each PNode. Default: 1 for training, and all cores for inference.", "default": None},
@@ -97,6 +116,7 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
 )
 def up(
     context: typer.Context,
+    access: AccessFlags,
     pnodes: Annotated[int, typer.Option(min=1, help="Number of PNodes.")] = 2,
     home: Annotated[
         Path | None, typer.Option(help="Folder for the data of all processes. Default: ~/.local/state/dcnr/up.")
@@ -105,7 +125,8 @@ def up(
         str,
         typer.Option(
             metavar="ADDR",
-            help="Address of the first orchestrator. If other machines reach it, as with 0.0.0.0:50050, they can join (`dcnr invite`).",
+            help="Address of the first orchestrator. If other machines reach it, as with 0.0.0.0:50050, "
+            "they can join (`dcnr invite`).",
         ),
     ] = ORCHESTRATOR,
     pnode_ports: Annotated[
@@ -113,8 +134,8 @@ def up(
         typer.Option(
             "--pnode-ports",
             metavar="FIRST[-LAST]",
-            help="Ports of the PNodes, on 127.0.0.1. FIRST alone: as many from there as there are PNodes. Default: the "
-            "first free ones from 50051.",
+            help="Ports of the PNodes, on 127.0.0.1. FIRST alone: as many from there as there are PNodes. "
+            "Default: the first free ones from 50051.",
         ),
     ] = None,
     orchestrators: Annotated[int, typer.Option(min=1, help="Number of orchestrators, which share a store.")] = 1,
@@ -124,7 +145,8 @@ def up(
         Path | None,
         typer.Option(
             metavar="FILE",
-            help="A charter that names the orchestrator: founds a community, or continues one whose home or store was lost.",
+            help="A charter that names the orchestrator: founds a community, or continues one whose home or "
+            "store was lost.",
         ),
     ] = None,
     cuttable: Annotated[
@@ -137,32 +159,34 @@ def up(
         str | None,
         typer.Option(
             metavar="ADDR",
-            help="Also serve the API and the dashboard at HOST:PORT, as `dcnr gateway` does. Without ADDR: 127.0.0.1:8000.",
+            help="Also serve the API and the dashboard at HOST:PORT, as `dcnr gateway` does. "
+            "Without ADDR: 127.0.0.1:8000.",
         ),
     ] = None,
-    allow_origin: AllowOriginOption = "",
-    domain: DomainOption = "",
-    accept_terms: AcceptTermsOption = False,
-    acme_directory: AcmeDirectoryOption = "",
-    public_url: PublicUrlOption = "",
-    tls_cert: TlsCertOption = None,
-    tls_key: TlsKeyOption = None,
-    api_key_file: ApiKeyFileOption = None,
     metrics: Annotated[
         str | None,
         typer.Option(
             metavar="ADDR",
-            help="Serve Prometheus metrics from HOST:PORT on, at one port for each process: first the orchestrators, then the PNodes.",
+            help="Serve Prometheus metrics from HOST:PORT on, at one port for each process: "
+            "first the orchestrators, then the PNodes.",
         ),
     ] = None,
     detach: Annotated[bool, typer.Option("--detach", help="Run in the background, until `dcnr down`.")] = False,
     **flags: Any,
 ) -> None:
-    """Run an orchestrator and PNodes on this machine until Ctrl-C. Processes that die are restarted; unfinished sessions continue."""
+    """Run an orchestrator and PNodes on this machine until Ctrl-C. Processes that die are restarted;
+    unfinished sessions continue."""
     from dcnr.community.membership.names import check_machine_name
     from dcnr.pnode.process.gpu import check_serving_device
     from dcnr.runtime.local.restarting import Restarter
-    from dcnr.runtime.local.supervisor import LOOPBACK, FaultSetup, LocalNetwork, OrchestratorSetup, PNodeSetup
+    from dcnr.runtime.local.supervisor import (
+        LOOPBACK,
+        FaultSetup,
+        LocalNetwork,
+        OrchestratorSetup,
+        PNodeSetup,
+        as_arguments,
+    )
     from dcnr.runtime.process.child import end_with_parent
     from dcnr.runtime.process.lifecycle import supervised
 
@@ -171,60 +195,32 @@ def up(
     if supervised():  # A benchmark has started this network.
         end_with_parent()
     folder = home or state_folder() / "up"
-    if running := next((note for note in every_network() if note.home == folder.resolve()), None):
-        place = f"with its network at {running.address}" if running.address else "and is starting its network"
-        raise Unavailable(
-            f"`dcnr up` already runs on this machine (process {running.pid}), {place}: use that, or start another one with "
-            "--home FOLDER --listen 127.0.0.1:PORT"
-        )
+    _refuse_if_running(folder)
     flags["serving_threads"] = flags["threads"]
     options = pnode_keywords({name: flags.pop(name) for name in _OF_NETWORK})
     check_serving_device(options["device"], gpu=options["gpu"])
     pnode_keywords(flags)  # Reports mistakes before a process starts.
-    typed = [
-        spelled(name) if value is True else f"{spelled(name)}={value}"
-        for name, value in flags.items()
-        if value is not None and value is not False
-    ]
-    threads, name = options["threads"], options["name"]
-    if name:
-        check_machine_name(f"{name}-{pnodes}")
+    threads, memory_bytes = options.pop("threads"), options.pop("memory_bytes")
+    if options["name"]:
+        check_machine_name(f"{options['name']}-{pnodes}")
     listen = parse_listen(listen)
     ports = None if pnode_ports is None else parse_pnode_ports(pnode_ports, pnodes, listen)
     loopback = listen.startswith(LOOPBACK)
     if orchestrators > 1 and (charter is not None or not loopback):
         option = "--charter" if loopback else f"--listen {listen}"
         raise UsageError(
-            f"{option}: `dcnr up` starts one orchestrator of a community. Start further ones with `dcnr orchestrator`, after "
-            "adding their keys to the charter"
+            f"{option}: `dcnr up` starts one orchestrator of a community. Start further ones with "
+            "`dcnr orchestrator`, after adding their keys to the charter"
         )
-    key_file, community_keys = api_key_file and api_key_file.absolute(), CommunityKeys(folder / "gateway")
-    gateway: tuple[str, ...] = ()
-    passed = {
-        "--allow-origin": ",".join(parse_origins(allow_origin)),
-        "--public-url": public_url,
-        "--tls-cert": tls_cert and tls_cert.absolute(),
-        "--tls-key": tls_key and tls_key.absolute(),
-        "--api-key-file": key_file,
-    }
-    exposure = None
-    if http is not None or domain:
-        http = LISTEN if http is None else parse_listen(http, "--http")
-        own_domain = domain_of(domain, acme_directory, folder / "gateway")
-        exposure = Exposure.of(http, public_url, tls_cert, tls_key, own_domain, accept_terms)
-        key_file = key_file or (folder / "gateway" / KEYS if exposure.needs_keys else None)
-        passed |= {"--listen": http, "--api-key-file": key_file, "--domain": domain, "--acme-directory": acme_directory}
-        gateway = tuple(word for option, value in passed.items() if value for word in (option, str(value)))
-    elif given := [option for option, value in passed.items() if value]:
-        raise UsageError(f"{given[0]} needs --http")
+    gateway = _Gateway(http, access, folder / "gateway")
     local = LocalNetwork(
         folder,
         pnodes,
-        threads=options.pop("threads"),
-        memory_bytes=options.pop("memory_bytes"),
+        threads=threads,
+        memory_bytes=memory_bytes,
         store=store,
-        on_start=_report_start,
-        gateway=gateway,
+        on_start=report_start,
+        gateway=gateway.arguments,
         metrics=metrics_of_children(metrics, folder, orchestrators + pnodes),
         orchestrator_setup=OrchestratorSetup(
             count=orchestrators,
@@ -237,68 +233,44 @@ def up(
         ),
         pnode_setup=PNodeSetup(
             **options,
-            arguments=typed,
+            arguments=as_arguments(**flags),
             listen=None if ports is None else f"{'127.0.0.1' if loopback else '0.0.0.0'}:{ports[0]}-{ports[-1]}",
         ),
         fault_setup=FaultSetup(cuttable=cuttable),
     )
     files.make_private_folder(folder)
-    if exposure is not None:
-        open_keys(exposure.url(exposure.listen), key_file)
+    gateway.open_keys()
     if charter is not None or not loopback:
         advise_founder(folder)
     if detach:
         detach_network(context)
-        if exposure is not None:
-            say(offers(exposure.url_of_child(exposure.listen, folder / "gateway")))
-            if key_file is None:
-                community_keys.tell_reported(exposure.url(exposure.listen))
+        gateway.announce()
         return
     sync_folder(folder)  # Warns of what the file system lacks. The children only log it.
     with up_note("", folder), local as net, up_note(net.address, folder):
-        summary = f"{pnodes} PNode{'s' if pnodes > 1 else ''} of {threads} thread{'s' if threads > 1 else ''}"
-        if orchestrators > 1:
-            summary = f"{orchestrators} orchestrators, {summary}"
-        say(f"network at {net.address}: {summary}, home {folder}" + (f", store {store}" if store else ""))
+        print_network(net, threads, store)
         if not loopback:
             say("others can join it:  dcnr invite")
         elif charter is not None:
             say(f"PNodes of this machine can join it at {listen}:  dcnr invite")
-        if exposure is not None:
-            say(offers(exposure.url_of_child(net.gateways[0].address, folder / "gateway")))
-            if key_file is None:
-                community_keys.tell_reported(exposure.url(net.gateways[0].address))
+        for child in net.gateways:
+            gateway.announce(child.address)
         say("try:  dcnr nodes   |   dcnr train FILE --data PATH --steps N   |   dcnr chat   |   Ctrl-C stops all")
         restarter = Restarter(net, warn)
         while True:
             threading.Event().wait(WATCH_S)
             for child in (*net.orchestrators, *net.pnodes):
-                _report_log(child)
+                report_log(child)
             restarter.poll(time.monotonic())
 
 
-def _report_start(child: Child) -> None:
-    from dcnr.pnode.process.gpu import GpuReport
-
-    # On standard error, so that the first line of the output is the network's address.
-    if child.ready:
-        warn(
-            f"{child.title} is ready at {child.address}"
-            + (f", folder {child.name}" if child.title != child.name else "")
+def _refuse_if_running(home: Path) -> None:
+    if running := next((note for note in every_network() if note.home == home.resolve()), None):
+        place = f"with its network at {running.address}" if running.address else "and is starting its network"
+        raise Unavailable(
+            f"`dcnr up` already runs on this machine (process {running.pid}), {place}: use that, or start another one "
+            "with --home FOLDER --listen 127.0.0.1:PORT"
         )
-        _report_log(child)
-        if (gpu := GpuReport.load(child.home)) is not None and not gpu.failure:
-            warn(f"{child.title}: {gpu.name} has passed its self-test, and computes in sessions with --exact mixed")
-    else:
-        warn(f"starting {child.title} (process {child.pid})")
-
-
-def _report_log(child: Child) -> None:
-    """Prints a child's new log messages: an orchestrator's about its store and the mirror, a PNode's about failures of its GPU."""
-    marker, subject = (" store: ", "") if child.pnode_name is None else ("GPU: ", f"{child.title}: ")
-    for line in child.new_log_lines():
-        if report := line.partition(marker)[2]:
-            warn(subject + report)
 
 
 def _end(number: int) -> None:
