@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -25,13 +26,14 @@ from dcnr.cli.options import (
 )
 from dcnr.cli.parsing import make_optimizer, parse_columns, read_model
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import print_json, say, warn
+from dcnr.cli.show.output import warn
+from dcnr.cli.show.session import print_created
 from dcnr.cli.vote import open_after_training
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.model.lora import LoRA, implied_lora
 from dcnr.model.recipe.options import DATA, EVALUATION, FINE_TUNING, LENGTH, MODEL, OPTIMIZER, PARALLELISM
-from dcnr.model.recipe.recipe import EXACT, MIXED, NOT_REPEATABLE, SCHEDULES, Schedule
+from dcnr.model.recipe.recipe import EXACT, SCHEDULES, Schedule
 from dcnr.runtime.home.addresses import parse_names
 
 BUILT = {"--mode": ("exact",), "--exact": EXACT, "--replicas": ("1",)}
@@ -69,9 +71,26 @@ def refuse_idle(options: TrainOptions) -> None:
     if batches is not None and not evaluates:
         raise UsageError(f"--eval-batches {batches} has no effect without --eval-every")
     if (top_k := recipe.eval_top_k) and not evaluates:
+        later = f"`dcnr session validate ID --top-k {top_k}`"
+        raise UsageError(f"--eval-top-k {top_k} needs --eval-every. To evaluate later, use {later}")
+
+
+def _refuse_conflicts(precision: str | None, data: str, log_dir: Path | None, *, detach: bool, vote: bool) -> None:
+    """Raises :class:`UsageError` for mistakes in the flags that a recipe does not check."""
+    from dcnr.client.fitting import is_files
+    from dcnr.community.people.submissions import DATASET
+    from dcnr.model.node_type import PRECISIONS
+
+    if precision and precision not in PRECISIONS:
+        raise UsageError(f"--precision must be one of {', '.join(PRECISIONS)}, found {precision!r}")
+    if log_dir is not None and detach:
         raise UsageError(
-            f"--eval-top-k {top_k} needs --eval-every. To evaluate later, use `dcnr session validate ID --top-k {top_k}`"
+            "--log-dir cannot be combined with --detach, because the command that follows a session writes the log. "
+            "Run `dcnr session follow ID --log-dir DIR` later: it writes all steps"
         )
+    if vote and (detach or data != DATASET or is_files(data)):
+        reason = "cannot be combined with --detach" if detach else f"needs --data {DATASET}, and no file of that name"
+        raise UsageError(f"--vote {reason}. Train without --vote, and then run `dcnr vote open SESSION`")
 
 
 @headings(
@@ -92,8 +111,8 @@ def train(
         str,
         typer.Argument(
             metavar="FILE|NAME|ID",
-            help="A model file, the name or id of a registered model, or a release, which begins with its weights. Also a GGUF model, or "
-            "OWNER/NAME on the hub.",
+            help="A model file, the name or id of a registered model, or a release, which begins with its "
+            "weights. Also a GGUF model, or OWNER/NAME on the hub.",
         ),
     ],
     data: Annotated[
@@ -132,7 +151,8 @@ def train(
     schedule: Annotated[
         str,
         typer.Option(
-            help="Learning rate after the warm-up: cosine, linear, wsd (decays in the last fifth of the steps) or constant.",
+            help="Learning rate after the warm-up: cosine, linear, wsd (decays in the last fifth of the steps) "
+            "or constant.",
             autocompletion=lambda: list(SCHEDULES),
         ),
     ] = Schedule().kind,
@@ -145,8 +165,8 @@ def train(
         typer.Option(
             "--column",
             metavar="NAME=COLUMN,...",
-            help="The dataset's column for an input, or for the target of a loss, as in x=input_ids. Several columns of new data can be "
-            "one input: x=a,b or the range x=a..d. Repeatable.",
+            help="The dataset's column for an input, or for the target of a loss, as in x=input_ids. Several "
+            "columns of new data can be one input: x=a,b or the range x=a..d. Repeatable.",
         ),
     ] = None,
     skip_unreadable: SkipOption = False,
@@ -161,30 +181,19 @@ def train(
     **options: Any,
 ) -> None:
     """Train a model and show the progress. Ctrl-C detaches; the session continues."""
-    from dcnr.cli.planning.remarks import idle_remark, left_out_remark, links_remark, mixed_remark
+    from dcnr.cli.planning.remarks import start_remarks
     from dcnr.cli.show.display import follow_or_detach
     from dcnr.cli.show.evaluation import show_learned
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import ReadOptions
     from dcnr.client.wiring import check_reading
-    from dcnr.community.people.submissions import DATASET
     from dcnr.compute.formats.sources import is_published
-    from dcnr.model.node_type import PRECISIONS
     from dcnr.protocol.session.record import check_name
 
-    steps, precision = options["steps"], options["precision"]
+    steps = options["steps"]
     for option, value in {"--mode": mode, "--exact": options["exact"], "--replicas": replicas}.items():
         refuse_unbuilt(option, value)
-    if precision and precision not in PRECISIONS:
-        raise UsageError(f"--precision must be one of {', '.join(PRECISIONS)}, found {precision!r}")
-    if log_dir is not None and detach:
-        raise UsageError(
-            "--log-dir cannot be combined with --detach, because the command that follows a session writes the log. "
-            "Run `dcnr session follow ID --log-dir DIR` later: it writes all steps"
-        )
-    if vote and (detach or data != DATASET or is_files(data)):
-        reason = "cannot be combined with --detach" if detach else f"needs --data {DATASET}, and no file of that name"
-        raise UsageError(f"--vote {reason}. Train without --vote, and then run `dcnr vote open SESSION`")
+    _refuse_conflicts(options["precision"], data, log_dir, detach=detach, vote=vote)
     columns = parse_columns(column or ())
     if steps is not None and options["epochs"] is not None:
         raise UsageError("give --steps N or --epochs N, not both")
@@ -233,16 +242,7 @@ def train(
                 on_progress=progress,
             )
         info = run.info()
-        mixed = NOT_REPEATABLE if options.get("exact") == MIXED else mixed_remark(net, info)
-        links = links_remark(net, info, TrainOptions(model, data, **options))
-        for remark in filter(None, (left_out_remark(info), idle_remark(net, info), mixed, links)):
-            warn(remark)
-        if turns := net.memory_fit(session=run.id).turns:
-            warn(f"warning: {turns}")
-        if json:
-            print_json({"session": run.id})
-        else:
-            say(f"session {run.id}" if not detach else run.id)
+        print_created(run.id, start_remarks(net, info, TrainOptions(model, data, **options)), json=json, bare=detach)
         follow = partial(follow_or_detach, run, steps or info.steps, network, json, log_dir, net.nodes)
         if vote:
             open_after_training(net, run, follow, network, json)

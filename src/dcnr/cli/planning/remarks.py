@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 
 from dcnr.cli.planning.candidates import idle_candidates, readers
@@ -18,6 +19,7 @@ from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import Manifest
 from dcnr.model.recipe.defaults import DataSize
 from dcnr.model.recipe.hyperparameters import Hyperparameters
+from dcnr.model.recipe.recipe import MIXED, NOT_REPEATABLE
 from dcnr.model.rewrite import rewritten
 from dcnr.orchestrator.placement.data_parallel import mixed_speedup, step_estimator
 from dcnr.orchestrator.placement.numeric_classes import are_alike
@@ -42,6 +44,16 @@ def privacy_of(info: SessionInfo) -> Privacy:
 def _candidates(net: Client, info: SessionInfo) -> list[Candidate]:
     """Returns the connected PNodes that may read a session, with all their memory."""
     return idle_candidates(readers(net.nodes(), privacy_of(info)))
+
+
+def start_remarks(net: Client, info: SessionInfo, asked: Hyperparameters) -> Iterator[str]:
+    """Yields all remarks on a session that has just been created, with '' for each that does not apply."""
+    yield left_out_remark(info)
+    yield idle_remark(net, info)
+    yield NOT_REPEATABLE if asked.exact == MIXED else mixed_remark(net, info)
+    yield links_remark(net, info, asked)
+    if turns := net.memory_fit(session=info.session).turns:
+        yield f"warning: {turns}"
 
 
 def left_out_remark(info: SessionInfo) -> str:

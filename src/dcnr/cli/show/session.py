@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 import json as json_module
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
+
+from dcnr.cli.show.output import print_result, warn
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import NodeInfo, SessionInfo
 
 _ALMOST_ALL = 0.999
 """The largest share that is shown with one decimal and does not read as 100 %."""
+
+
+def print_created(session: str, remarks: Iterable[str], *, json: bool, bare: bool) -> None:
+    """Prints the remarks on a new session, and its id. ``bare``: without a word before it, for scripts."""
+    for remark in filter(None, remarks):
+        warn(remark)
+    print_result(json, {"session": session}, session if bare else f"session {session}")
 
 
 def session_facts(info: SessionInfo) -> dict[str, Any]:
