@@ -8,7 +8,7 @@ import urllib.request
 import pytest
 from typer.testing import CliRunner
 
-from dcnr.cli.gateway import Exposure, offers
+from dcnr.cli.gateway import AccessFlags, offers
 from dcnr.cli.main import app
 from dcnr.errors import UsageError
 from dcnr.runtime.local.supervisor import LocalNetwork
@@ -67,16 +67,18 @@ def test_a_personal_link_names_the_public_address_and_its_key_works_over_https(f
 def test_plain_http_beyond_loopback_gets_a_warning(files, capsys, tmp_path, listen, url, tls, community, warned):
     if community:
         (tmp_path / "https").mkdir()
-    offers(Exposure.of(listen, url, *(files if tls else (None, None))).url_of_child(listen, tmp_path))
+    certificate, key = files if tls else (None, None)
+    exposure = AccessFlags(public_url=url, tls_cert=certificate, tls_key=key).exposure(listen, tmp_path)
+    offers(exposure.url_of_child(listen, tmp_path))
     assert ("plain HTTP" in capsys.readouterr().err) == warned
 
 
-def test_wrong_options_are_refused_with_the_cause(files):
-    for arguments, reason in [
+def test_wrong_options_are_refused_with_the_cause(files, tmp_path):
+    for (url, certificate, key), reason in [
         (("", files[0], None), "in --tls-key FILE"),
         (("", files[1], files[0]), "expected a PEM certificate"),
         (("", None, files[1]), "needs --tls-cert"),
         (("chat.example.org", None, None), "expected http"),
     ]:
         with pytest.raises(UsageError, match=reason):
-            Exposure.of("127.0.0.1:1", *arguments)
+            AccessFlags(public_url=url, tls_cert=certificate, tls_key=key).exposure("127.0.0.1:1", tmp_path)

@@ -85,34 +85,9 @@ class Exposure:
     """How a gateway is reached."""
 
     listen: str
-    public_url: str
-    tls: ssl.SSLContext | None
+    public_url: str = ""
+    tls: ssl.SSLContext | None = None
     domain: Domain | None = None
-
-    @staticmethod
-    def of(
-        listen: str,
-        public_url: str,
-        certificate: Path | None,
-        key: Path | None,
-        domain: Domain | None = None,
-        accept_terms: bool = False,
-    ) -> Exposure:
-        """Checks the options, and asks for consent to an authority's terms. Raises :class:`DCNRError`."""
-        from dcnr.gateway.web_server import tls_context
-
-        if key is not None and certificate is None:
-            raise UsageError("--tls-key needs --tls-cert")
-        url = public_url and parse_url(public_url, "--public-url")
-        if domain is not None:
-            own_url = f"https://{domain.name}"
-            if certificate or url not in ("", own_url) or listen not in (LISTEN, STANDBY_LISTEN):
-                other = "--tls-cert" if certificate else "--public-url" if url else f"the address {listen}"
-                raise UsageError(f"--domain serves {own_url} at port 443 with its own certificate: leave out {other}")
-            require_ports()
-            record_consent(domain, accept_terms)
-            return Exposure(listen=everywhere(HTTPS_PORT), public_url=own_url, tls=None, domain=domain)
-        return Exposure(listen=listen, public_url=url, tls=tls_context(certificate, key) if certificate else None)
 
     @property
     def needs_keys(self) -> bool:
@@ -175,9 +150,23 @@ class AccessFlags:
     ] = ""
 
     def exposure(self, listen: str, home: Path) -> Exposure:
-        """Checks the flags for a gateway with the folder ``home``, as :meth:`Exposure.of` does."""
-        domain = domain_of(self.domain, self.acme_directory, home)
-        return Exposure.of(listen, self.public_url, self.tls_cert, self.tls_key, domain, self.accept_terms)
+        """Checks the flags for a gateway in ``home``, and asks for consent to an authority's terms. Raises
+        :class:`DCNRError`."""
+        from dcnr.gateway.web_server import tls_context
+
+        domain, certificate = domain_of(self.domain, self.acme_directory, home), self.tls_cert
+        if self.tls_key is not None and certificate is None:
+            raise UsageError("--tls-key needs --tls-cert")
+        url = self.public_url and parse_url(self.public_url, "--public-url")
+        if domain is None:
+            return Exposure(listen=listen, public_url=url, tls=certificate and tls_context(certificate, self.tls_key))
+        own_url = f"https://{domain.name}"
+        if certificate or url not in ("", own_url) or listen not in (LISTEN, STANDBY_LISTEN):
+            other = "--tls-cert" if certificate else "--public-url" if url else f"the address {listen}"
+            raise UsageError(f"--domain serves {own_url} at port 443 with its own certificate: leave out {other}")
+        require_ports()
+        record_consent(domain, self.accept_terms)
+        return Exposure(listen=everywhere(HTTPS_PORT), public_url=own_url, domain=domain)
 
 
 ACCESS_FLAGS = " ".join(flag.name for flag in fields(AccessFlags))

@@ -71,7 +71,7 @@ def serve(
         port, port_option = int(digits), "port in --listen"
     listen = parse_listen(f"[{host}]:{port}" if ":" in host and not host.startswith("[") else f"{host}:{port}")
     check_precision(serve_precision)
-    exposure, state = Exposure.of(listen, "", None, None), state_folder()
+    exposure, state = Exposure(listen=listen), state_folder()
     keys = open_keys(exposure.url(listen), api_key_file or (state / "gateway" / KEYS if exposure.needs_keys else None))
     from dcnr.cli.planning.community_training import forecast
     from dcnr.client.wiring import connect

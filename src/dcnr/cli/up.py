@@ -102,7 +102,8 @@ class _Gateway:
     "up",
     threads={"help": "Threads of each PNode. Default: 1 for training, and all cores for inference.", "default": None},
     memory={
-        "help": "Memory for the model on each PNode, such as 2GiB. Default: all PNodes together offer what is available."
+        "help": "Memory for the model on each PNode, such as 2GiB. "
+        "Default: all PNodes together offer what is available."
     },
     name={
         "help": "Name of this machine. Its PNodes are called NAME-0, NAME-1 and so on. Default: as for `dcnr pnode`."

@@ -6,14 +6,14 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dcnr.cli.show.guests import standing, with_owner
 from dcnr.cli.show.health import print_disks
 from dcnr.cli.show.output import Verbose, moment, print_table, printable, say, size, warn
-
-if TYPE_CHECKING:
-    from dcnr.protocol.messages import NodeInfo
+from dcnr.community.membership.reachability import in_words
+from dcnr.protocol.messages import NodeInfo
+from dcnr.protocol.messages.heartbeats import describe_replica
 
 
 def node_facts(info: NodeInfo, owner: str | None) -> dict[str, Any]:
@@ -103,7 +103,6 @@ def print_nodes(infos: Sequence[NodeInfo], owners: Mapping[str, str], slower: Se
 
 def _print_table(infos: Sequence[NodeInfo], owners: Mapping[str, str]) -> None:
     from dcnr.community.membership.names import name_of
-    from dcnr.community.membership.reachability import in_words
 
     community = any(info.untrusted or info.operator for info in infos)
     brief = ("pnode", "name", "state", "vnodes", *(("whose",) if community else ()))
@@ -150,7 +149,6 @@ def _hardware_remarks(infos: Sequence[NodeInfo]) -> Iterator[str]:
 def _work_remarks(infos: Sequence[NodeInfo]) -> Iterator[str]:
     """Says what each PNode serves, and why it gets no work."""
     from dcnr.community.membership.health import UNREACHABLE_ADVICE
-    from dcnr.protocol.messages.heartbeats import describe_replica
 
     for info in infos:
         pnode = f"PNode {info.descriptor.peer}"
