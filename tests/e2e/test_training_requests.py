@@ -13,7 +13,7 @@ from dcnr.compute.formats import read_pretrained
 from dcnr.errors import Unavailable
 from dcnr.protocol import messages as m
 from dcnr.protocol.session.record import Record
-from dcnr.runtime.local.supervisor import LocalNetwork
+from dcnr.runtime.local.supervisor import LocalNetwork, OrchestratorSetup
 from tests import small_qwen3
 from tests.e2e.test_people import call
 from tests.e2e.test_standby_pages import Standby
@@ -121,7 +121,7 @@ def test_kills_in_every_phase_give_one_session_and_one_vote_which_stays_closed(t
 @pytest.mark.trial(long=True)
 def test_two_servers_train_once_and_either_cancels(tmp_path, monkeypatch):
     monkeypatch.setenv(MICROBATCH_DELAY, "0.2")
-    with club_in(tmp_path, orchestrators=2) as club:
+    with club_in(tmp_path, orchestrator_setup=OrchestratorSetup(count=2)) as club:
         for number, id in enumerate(("first", "second", "third"), 1):
             for server in (0, 1):
                 club.organize(m.RequestTraining(id=id), server)

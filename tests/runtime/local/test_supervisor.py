@@ -77,7 +77,7 @@ def test_a_network_starts_loses_a_pnode_gets_it_back_and_stops(tmp_path: Path) -
             "`dcnr chaos` knows them"
         )
         pids = [net.orchestrator.pid, *net.pids]
-        assert len({net.address, *net.addresses}) == 3
+        assert len({net.address, *(child.address for child in net.pnodes)}) == 3
         this = psutil.Process(net.orchestrator.pid)
         assert this.memory_info().rss < ORCHESTRATOR_BYTES_MOST
         if sys.platform == "linux":
@@ -129,10 +129,10 @@ def test_pnodes_stay_in_their_range_of_ports(tmp_path: Path) -> None:
     first = next(port for port in range(20_000, 30_000, 2) if is_free(port) and is_free(port + 1))
     with LocalNetwork(tmp_path, pnodes=2, pnode_setup=PNodeSetup(listen=f"127.0.0.1:{first}-{first + 1}")) as net:
         addresses = {f"127.0.0.1:{first}", f"127.0.0.1:{first + 1}"}
-        assert set(net.addresses) == addresses
+        assert {child.address for child in net.pnodes} == addresses
         net.kill(0)
         net.start_pnode(0)
-        assert set(net.addresses) == addresses
+        assert {child.address for child in net.pnodes} == addresses
         with pytest.raises(Unavailable, match=f"ports {first} to {first + 1} are all in use"):
             net.start_pnode()
 

@@ -43,12 +43,8 @@ class _Side:
     """A network of an orchestrator and a PNode that only runs during :meth:`train`."""
 
     def __init__(self, bed: Testbed, folder: Path, threads: int, *, mirrored: bool) -> None:
-        network = LocalNetwork(
-            folder,
-            1,
-            threads,
-            orchestrator_setup=OrchestratorSetup(mirror=str(folder / "mirror") if mirrored else None),
-        )
+        setup = OrchestratorSetup(mirror=str(folder / "mirror") if mirrored else None)
+        network = LocalNetwork(folder, 1, threads, orchestrator_setup=setup)
         self._network = bed.enter_context(network)
         self._client = bed.client(network)
         bed.callback(self._resume)

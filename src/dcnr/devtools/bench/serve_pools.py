@@ -75,9 +75,8 @@ class Pools:
                 await to_thread(switch.start)
                 stack.callback(switch.stop)
                 arguments += "--http-proxy", f"http://bench@{switch.address}"
-            local, _ = stack.enter_context(
-                reopened(home, count, memory_bytes=memory_bytes, pnode_setup=PNodeSetup(arguments=arguments))
-            )
+            setup = PNodeSetup(arguments=arguments)
+            local, _ = stack.enter_context(reopened(home, count, memory_bytes=memory_bytes, pnode_setup=setup))
             if pinned:
                 pin(local.pids, threads)
             net = await stack.enter_async_context(connect_async(local.address))

@@ -141,10 +141,8 @@ def catch(steps: int, seed: int) -> bool:
 
 def _train(home: Path, steps: int, seed: int) -> tuple[Findings, RecomputationVerdict]:
     say("starting an orchestrator and four PNodes as a test network, where PNodes may misbehave")
-    with (
-        LocalNetwork(home / "network", 4, 1, fault_setup=FaultSetup(untrusted=UNTRUSTED)) as local,
-        connect(local.address) as net,
-    ):
+    faults = FaultSetup(untrusted=UNTRUSTED)
+    with LocalNetwork(home / "network", 4, 1, fault_setup=faults) as local, connect(local.address) as net:
         say(f"PNode {LIAR + 1} is untrusted. On purpose, it {TEXTS[KIND]}")
         say(f"PNode {TRUSTED + 1} is trusted, because the network's founder certifies it. The others are untrusted")
         findings = Findings(numbers={child.peer: number for number, child in enumerate(local.pnodes, 1)})

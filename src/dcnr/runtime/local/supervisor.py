@@ -314,11 +314,6 @@ class LocalNetwork:
         return ",".join(self._commands if self._community else self._listen)
 
     @property
-    def addresses(self) -> list[str]:
-        """The addresses of the PNodes, by number."""
-        return [child.address for child in self.pnodes]
-
-    @property
     def pids(self) -> list[int]:
         """The process ids of the PNodes, by number."""
         return [child.pid for child in self.pnodes]
