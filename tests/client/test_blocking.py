@@ -185,8 +185,8 @@ def test_on_windows_ctrl_c_interrupts_a_call(monkeypatch):
     monkeypatch.setattr("dcnr.base.platform.loop_thread.waits", windows_waits)
 
     async def hang():
-        await asyncio.sleep(0.05)
-        _thread.interrupt_main()  # Like Ctrl-C on Windows, it does not end a wait for a lock.
+        # Like Ctrl-C on Windows, interrupt_main does not end a wait for a lock.
+        threading.Timer(0.1, _thread.interrupt_main).start()
         await asyncio.Event().wait()
 
     thread = LoopThread()

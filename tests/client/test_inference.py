@@ -442,16 +442,14 @@ async def test_a_gateway_closes_the_clients_that_it_has_not_used_lately(tmp_path
         await models.model("lied")
         lied = models._clients["lied"].answers.replicas
         lied.reject(replica("b"))
-        params = CompletionParams(prompt=PROMPT, max_tokens=8)
+        params = CompletionParams(prompt=PROMPT, max_tokens=8, sampling=m.Sampling(), seed=3)
         async with aclosing((await models.model("asked")).stream(params)) as chunks:
             await anext(chunks)
             await models.model("v1")
             assert (await models.model("lied")).generator.client.answers.replicas is lied
-            monkeypatch.setattr("dcnr.gateway.text_models.REJECTED_S", -1.0)
-            await asyncio.sleep(0.05)  # Longer than a tick of the loop's clock.
+            monkeypatch.setattr("dcnr.gateway.text_models.REJECTED_S", 0.0)
             await models.model("v2")
             assert list(models._clients) == ["kept", "asked", "v2"]
-        await asyncio.sleep(0.05)
         await models.model("v3")
         assert list(models._clients) == ["kept", "v3"]
 

@@ -159,7 +159,8 @@ class AccessFlags:
             raise UsageError("--tls-key needs --tls-cert")
         url = self.public_url and parse_url(self.public_url, "--public-url")
         if domain is None:
-            return Exposure(listen=listen, public_url=url, tls=certificate and tls_context(certificate, self.tls_key))
+            tls = tls_context(certificate, self.tls_key) if certificate else None
+            return Exposure(listen=listen, public_url=url, tls=tls)
         own_url = f"https://{domain.name}"
         if certificate or url not in ("", own_url) or listen not in (LISTEN, STANDBY_LISTEN):
             other = "--tls-cert" if certificate else "--public-url" if url else f"the address {listen}"

@@ -335,7 +335,7 @@ class TextModels:
         # Only a client knows which replicas it has rejected, so it stays for as long as it excludes them.
         since = asyncio.get_running_loop().time() - max(self._client.limits.serving_ttl_s, REJECTED_S)
         for name, client in list(self._clients.items()):
-            if not client.users and client.used_at < since:
+            if not client.users and client.used_at <= since:
                 await self._forget(name, client)
 
     async def _forget(self, name: str, client: ModelClient) -> None:
