@@ -444,7 +444,7 @@ class LocalNetwork:
             memory=self._memory_bytes,
             listen=setup.listen,
             portable=setup.portable,
-            misbehave=untrusted.get(number),
+            misbehave=untrusted.get(number) or None,
             http_proxy=switch and f"http://{name}@{switch.address}",
             data_from=None if switch else self._orchestrator_setup.data_from or None,
             store=not (switch or number in untrusted or self._store.startswith("s3://")) and self._store,
