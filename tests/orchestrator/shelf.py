@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from typing import Any, Protocol
 
 from dcnr.base.limits import LIMITS
@@ -98,6 +99,7 @@ class Alone:
             seed=1,
             lineage=lineage,
         )
+        weakref.finalize(self, self._machine.close)
         self.answer(0, Tick())
         self.store.settle()
 

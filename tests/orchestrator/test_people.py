@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import weakref
 from dataclasses import replace
 
 import pytest
@@ -51,6 +52,7 @@ class Orchestrator(Alone):
             community=self.community,
             signer=charter and ORCHESTRATOR,
         )
+        weakref.finalize(self, self._machine.close)
         self.answer(0, Tick())
         self.store.settle()
 

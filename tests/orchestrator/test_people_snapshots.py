@@ -1,5 +1,7 @@
 """When an orchestrator writes a snapshot of the people's logs, and which ones it trusts."""
 
+import weakref
+
 import pytest
 
 from dcnr.base.limits import LIMITS
@@ -152,6 +154,7 @@ def test_a_standby_writes_snapshots_without_being_asked_and_nothing_else():
         community=community(CHARTER),
         signer=ORCHESTRATOR,
     )
+    weakref.finalize(standby, standby._machine.close)
     before = dict(objects)
     standby.answer(0, Tick())
     standby.run_for(10.0)

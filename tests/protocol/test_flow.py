@@ -151,14 +151,19 @@ def test_what_a_stopped_flow_has_started_elsewhere_goes_on() -> None:
     assert (notes, flows.everywhere) == ([("shared", "answer")], {})
 
 
-def test_an_answer_is_ignored_if_the_garbage_collector_has_closed_its_flow():
-    waiting, results = [], []
+def test_stopping_everywhere_lets_no_cleanup_resume_a_flow_of_any_scope():
+    flows, waiting, notes = Flows(), [], []
 
-    async def wait():
-        return await Asked(waiting.append)
+    async def wake_the_others(name):
+        try:
+            await Asked(waiting.append)
+            notes.append(f"{name} resumed")
+        finally:
+            notes.append(f"{name} closed")
+            for wake in waiting:
+                wake(None)
 
-    flow = wait()
-    Flows().start(flow, results.append)
-    flow.close()
-    waiting.pop()("late")
-    assert not results
+    flows.start(wake_the_others("first"))
+    Flows(beside=flows).start(wake_the_others("second"))
+    flows.stop_everywhere()
+    assert (notes, flows.everywhere) == (["first closed", "second closed"], {})

@@ -385,6 +385,9 @@ class OrchestratorMachine:
             times.append(timer)
         return Instant(min(times))
 
+    def close(self) -> None:
+        self._effects.flows.stop_everywhere()
+
     def check_frame(self, peer: PeerId, frame: m.TensorFrame) -> str | None:
         return self._serving.check_frame(frame)
 

@@ -311,6 +311,9 @@ class PNodeMachine:
             times.append(self._gossip.deadline())
         return min((time for time in times if time is not None), default=None)
 
+    def close(self) -> None:
+        self._flows.stop_everywhere()
+
     @property
     def community(self) -> Community | None:
         """The community that this PNode has joined; ``None`` = a network without identities."""

@@ -66,6 +66,9 @@ class Scripted:
     def deadline(self) -> Instant | None:
         return None if self.wake is None else Instant(self.wake)
 
+    def close(self) -> None:
+        pass
+
     def check_frame(self, peer: PeerId, frame: Any) -> str | None:
         return None
 

@@ -105,10 +105,11 @@ class Script:
         self.told: list[Event] = []
         self.times: list[float] = []
         self.due: float | None = None
-        self.busy = False
+        self.busy = self.closed = False
 
     def handle(self, now: Instant, event: Event) -> list[Effect]:
         assert not self.busy, "the machine was entered twice"
+        assert not self.closed
         self.busy = True
         self.told.append(event)
         self.times.append(now)
@@ -121,6 +122,9 @@ class Script:
 
     def deadline(self) -> Instant | None:
         return None if self.due is None else Instant(self.due)
+
+    def close(self) -> None:
+        self.closed = True
 
 
 class FakeLinks:
@@ -242,7 +246,9 @@ class World:
             await self.until(lambda: self.machine.told)
             await asyncio.wait_for(after(self), 20)
             self.driver.shutdown("test ends")
-            return await asyncio.wait_for(running, 20)
+            code = await asyncio.wait_for(running, 20)
+            assert self.machine.closed
+            return code
 
         try:
             return asyncio.run(main())

@@ -92,6 +92,7 @@ class Driver(Timeline):
         """Stop a process, by a kill or by ``Exit``. Everything that is not durable is lost."""
         if process.machine is None:
             return
+        process.machine.close()
         process.machine = None
         process.life += 1
         process.paused = False
@@ -103,6 +104,11 @@ class Driver(Timeline):
         for reply in callers:
             lost = Refusal(kind="Unreachable", reason="connection lost")
             self.after(self.random.randint(1_000, 50_000), partial(reply, lost, True))
+
+    def close(self) -> None:
+        """Close the state machines of the processes that still run, before the world is discarded."""
+        for process in self.live_processes():
+            process.machine.close()
 
     @abstractmethod
     def _died(self, process: Process, slow: bool) -> None:

@@ -273,6 +273,7 @@ def run_lost_store(
     except Violation as error:
         violation = error
     world.loop.end()
+    world.close()
     entries = world.checker.sessions[0].log
     result = world.result(
         violation,

@@ -389,6 +389,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     except Violation as error:
         violation = error
     inference_clients.end()
+    world.close()
     return world.result(
         violation,
         sessions=len(clients),

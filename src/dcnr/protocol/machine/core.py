@@ -46,6 +46,9 @@ class Machine(Protocol):
         """Returns the time at which the driver must deliver :class:`Tick`; ``None`` = no timer is set."""
         ...
 
+    def close(self) -> None:
+        """Cancels all flows after the last event. The garbage collector would let one's cleanup resume a closed one."""
+
 
 # --- events for all roles ----------------------------------------------------------------------------------
 

@@ -1,7 +1,7 @@
 """Flows: coroutines for those decisions of a state machine that wait for several events.
 
-No event loop runs them: each result resumes its flow inside the call of ``handle`` that brought it. So they are deterministic, and an
-exception in a flow ends the process like one in ``handle``.
+No event loop runs them: each result resumes its flow inside the call of ``handle`` that brought it. So they are
+deterministic, and an exception in a flow ends the process like one in ``handle``.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any
 
 
 class Asked[T]:
-    """The awaitable of a flow, similar to a future. ``ask`` starts the operation and is given the callback that takes its result.
+    """The awaitable of a flow, like a future. ``ask`` starts the operation, and is given a callback for its result.
 
     The first result counts, so there may be several sources. An exception in ``ask`` does not reach the flow.
     """
@@ -32,11 +32,11 @@ type Flow[T] = Coroutine[Asked[Any], Any, T]
 
 
 class NoAnswer(Exception):
-    """Silently ends the flow in which it is raised, because the result that it awaits will never come. Its caller gets no result."""
+    """Silently ends the flow that raises it, because what it awaits will never come. Its caller gets no result."""
 
 
 class _FirstAnswer:
-    """Callback that records the first result of an awaitable, and resumes the flow if that result arrives asynchronously."""
+    """Callback that records the first result of an awaitable, and resumes the flow if that arrives asynchronously."""
 
     def __init__(self, later: Callable[[Any], None]) -> None:
         self._later = later
@@ -51,39 +51,45 @@ class _FirstAnswer:
             self._later(answer)
 
     def wait(self) -> bool:
-        """Makes a later result resume the flow through the callback. Returns whether the awaited result has yet to arrive."""
+        """Makes a later result resume the flow. Returns whether the awaited result has yet to arrive."""
         self._at_once = False
         return not self.answers
 
 
 class Flows:
-    """A cancellation scope: flows that stop together, for example when their session has ended or has another owner."""
+    """A cancellation scope: flows that stop together, such as when their session has ended or has another owner."""
 
     def __init__(self, beside: Flows | None = None) -> None:
         """Creates a scope that shares the registry :attr:`everywhere` with the scope ``beside``."""
-        self._running: dict[Flow[Any], None] = {}
-        self.everywhere: dict[Flow[Any], None] = {} if beside is None else beside.everywhere
-        """Running flows of all related scopes. The simulator searches it for flows that never end."""
+        self.everywhere: dict[Flow[Any], Flows] = {} if beside is None else beside.everywhere
+        """The scope of each running flow of all related scopes. The simulator searches it for flows that never end."""
 
     def start[T](self, flow: Flow[T], then: Callable[[T], None] = lambda result: None) -> None:
         """Runs ``flow`` to its first ``await``, and resumes it with every result. ``then`` gets its return value."""
-        self._running[flow] = self.everywhere[flow] = None
+        self.everywhere[flow] = self
         self._resume(flow, None, then)
 
     def run[T](self, flow: Flow[T]) -> Asked[T]:
-        """Returns an awaitable that runs ``flow`` in this scope, so that it continues even if the awaiting flow is stopped."""
+        """Returns an awaitable that runs ``flow`` in this scope, where it continues if the awaiting flow is stopped."""
         return Asked(partial(self.start, flow))
 
     def stop(self) -> None:
         """Cancels all flows; late results are ignored. A flow that calls this itself ends at its next ``await``."""
-        running, self._running = self._running, {}
-        for flow in running:
+        self._cancel([flow for flow, scope in self.everywhere.items() if scope is self])
+
+    def stop_everywhere(self) -> None:
+        """Cancels the flows of all related scopes, for :meth:`~dcnr.protocol.machine.Machine.close`."""
+        self._cancel(list(self.everywhere))
+
+    def _cancel(self, flows: list[Flow[Any]]) -> None:
+        for flow in flows:  # First all, so that the ``finally`` of one resumes none of the others.
             del self.everywhere[flow]
+        for flow in flows:
             if not flow.cr_running:  # type: ignore[attr-defined]
                 flow.close()
 
     def _resume[T](self, flow: Flow[T], answer: Any, then: Callable[[T], None]) -> None:
-        while flow in self._running:  # A loop, because a long chain of immediate answers must not fill the stack.
+        while flow in self.everywhere:  # A loop, because a long chain of immediate answers must not fill the stack.
             try:
                 asked = flow.send(answer)
             except StopIteration as end:
@@ -96,24 +102,18 @@ class Flows:
             except BaseException:
                 self._forget(flow)
                 raise
-            if flow not in self._running:
+            if flow not in self.everywhere:
                 flow.close()
                 return
-            reply = _FirstAnswer(lambda later: self._wake(flow, later, then))
+            reply = _FirstAnswer(lambda later: self._resume(flow, later, then))
             asked.ask(reply)
             if reply.wait():
                 return
             answer = reply.answers[0]
 
-    def _wake[T](self, flow: Flow[T], answer: Any, then: Callable[[T], None]) -> None:
-        # The garbage collector closes the flows of a discarded state machine in any order, and one's ``finally`` may wake another.
-        if flow.cr_frame is not None:  # type: ignore[attr-defined]
-            self._resume(flow, answer, then)
-
     def _forget(self, flow: Flow[Any]) -> bool:
         """Unregisters a flow. Returns whether it has ended by itself, not by :meth:`stop`."""
-        self.everywhere.pop(flow, None)
-        return flow in self._running and self._running.pop(flow) is None
+        return self.everywhere.pop(flow, None) is not None
 
     def together(self, flows: Iterable[Flow[object]]) -> Asked[None]:
         """Runs flows concurrently until all have ended, like ``asyncio.gather``."""

@@ -120,6 +120,7 @@ class Driver:
             self._wake()
             last = await self._exit
         finally:
+            machine.close()
             await self._end(ports)
         logger.log(logging.ERROR if last.code else logging.INFO, "exit %d: %s", last.code, last.reason)
         return last.code
