@@ -36,7 +36,7 @@ def test_newcomers_hold_no_more_than_the_charter_allows(percent: int) -> None:
 def test_a_pnode_that_has_passed_enough_audits_is_no_newcomer() -> None:
     stage = with_a_newcomer(0)
     machine: Any = stage.orchestrator.machine
-    ledger = machine._ledger
+    ledger = machine._community.ledger
     works = tuple(
         SettledWork(
             peer=process.peer, session=SessionId("x"), instance=Instance(2), first=n, last=n, flops=1, result="passed"

@@ -33,7 +33,7 @@ def accuse(stage: Community, *accused: Process) -> None:
     watch: Any = stage.world.checker
     watch._quarantined = lambda peer, reason: None
     machine: Any = stage.orchestrator.machine
-    machine._ledger.settle([failed(process.peer) for process in accused])
+    machine._community.ledger.settle([failed(process.peer) for process in accused])
 
 
 def shown(stage: Community) -> Any:

@@ -36,7 +36,7 @@ class Suspicious(Community):
         super().__init__(steps=3000, compute_s=0.05)
         self.run_until("orchestrator tells: step_done step=3")
         machine: Any = self.orchestrator.machine
-        self.ledger = machine._ledger
+        self.ledger = machine._community.ledger
         self.ledger.settle([passed(peer, n) for n in range(1, 60) for peer in self.peers])
         self.run_till(lambda: self.rates() == [0.02, 0.02])
 

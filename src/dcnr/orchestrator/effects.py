@@ -68,6 +68,12 @@ class Effects:
         wall_clock: WallClock = float,
         community: Community | None = None,
         signer: Signer | None = None,
+        on_event: Callable[[m.EventRecord], None] = lambda record: None,
+        on_phase: OnPhase = lambda session, old, new: None,
+        on_session_privacy: Callable[[], None] = lambda: None,
+        may_preempt: Callable[[m.ServingState], bool] = lambda replica: replica.preemptible,
+        why_no_splits: str = "",
+        session_states: Callable[[], dict[SessionId, str]] = dict,
     ) -> None:
         """``signer`` has this orchestrator's key in ``community``; both are ``None`` in a network without identities."""
         self.author = author
@@ -86,19 +92,19 @@ class Effects:
         self.events: deque[m.EventRecord] = deque(maxlen=limits.event_log_entries)
         self.step_events: deque[m.EventRecord] = deque(maxlen=limits.event_log_entries)
         """The ``step_done`` events, which would soon displace all others from ``events``."""
-        self.on_event: Callable[[m.EventRecord], None] = lambda record: None
+        self.on_event = on_event
         self.model_name: Callable[[Record], str] = lambda record: ""
         """Returns the name under which a session's model was imported; '' = it was not imported."""
         self.session_standing: Callable[[Record], Flow[Standing]] = _trusted_only
         """Reads from the store who may take part in a session."""
-        self.on_session_privacy: Callable[[], None] = lambda: None
+        self.on_session_privacy = on_session_privacy
         """Called when the privacy of a session has been read."""
-        self.on_phase: OnPhase = lambda session, old, new: None
-        self.may_preempt: Callable[[m.ServingState], bool] = lambda replica: replica.preemptible
+        self.on_phase = on_phase
+        self.may_preempt = may_preempt
         """Returns whether a PNode would end a replica to make room for one that this orchestrator places."""
-        self.why_no_splits = ""
+        self.why_no_splits = why_no_splits
         """Why this orchestrator splits no model for speed; '' = it does."""
-        self.session_states: Callable[[], dict[SessionId, str]] = dict
+        self.session_states = session_states
         """Returns the state of each session, as clients see it."""
         self._secret = secret
         self._wall_clock = wall_clock

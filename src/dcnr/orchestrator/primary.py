@@ -45,14 +45,12 @@ class PrimaryRole:
     def attach(self, parts: Parts) -> None:
         self._parts = parts
         self._homes = Homes(parts.effects, parts.sessions, parts.clients.releases)
-        if parts.operators is not None:
-            parts.operators.on_standing_changed.append(self._homes.standing_changed)
-        if parts.operators is not None and (machines := parts.clients.people.machines) is not None:
-            parts.operators.on_judged = lambda: parts.effects.flows.start(machines.exclude_lapsed())
-            parts.operators.on_standing_changed.append(machines.remember_name)
-        if (audits := parts.response_audits) is not None and parts.ledger is not None:
-            withheld = WithheldFindings(parts.effects, parts.distrust, parts.ledger, audits.publish)
-            parts.ledger.on_read, audits.evidence_stored = withheld.ledger_read, self._evidence_stored
+        if (community := parts.community) is not None:
+            operators, machines, audits = community.operators, community.machines, community.response_audits
+            operators.on_standing_changed += self._homes.standing_changed, machines.remember_name
+            operators.on_judged = lambda: parts.effects.flows.start(machines.exclude_lapsed())
+            withheld = WithheldFindings(parts.effects, parts.distrust, community.ledger, audits.publish)
+            community.ledger.on_read, audits.evidence_stored = withheld.ledger_read, self._evidence_stored
 
     def _evidence_stored(self, id: Sha256, evidence: WrongResponse) -> None:
         """Deletes evidence whose person was erased while it was audited, queued at a standby, or copied."""
@@ -70,13 +68,11 @@ class PrimaryRole:
         parts = self._parts
         parts.sessions.boot()
         parts.leases.poll()
-        if parts.admissions is not None:
-            parts.admissions.begin()
+        if parts.community is not None:
+            parts.community.admissions.begin()
             parts.draws.begin()
-        if parts.operators is not None:
-            parts.operators.begin()
-        if parts.set_aside is not None:
-            parts.set_aside.begin()
+            parts.community.operators.begin()
+            parts.community.set_aside.begin()
 
     @property
     def trainings(self) -> Trainings:
@@ -107,5 +103,5 @@ class PrimaryRole:
 
     async def response_contradicted(self, finding: Finding) -> Sha256:
         """Quarantines the PNode if the audit has proven it wrong."""
-        assert self._parts.response_audits is not None
-        return self._parts.response_audits.accuse(finding)
+        assert self._parts.community is not None
+        return self._parts.community.response_audits.accuse(finding)

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from dcnr.community.membership.community import Community
-from dcnr.community.membership.gossip import Gossip
 from dcnr.ids import Sha256
 from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.audit.responses.audits import ResponseAudits
@@ -24,6 +23,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.people.machines import Machines
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.pnodes import HostingReports, PNodes
 from dcnr.orchestrator.requests.clients import Clients
@@ -37,8 +37,20 @@ DefaultAnswer = Callable[[], Flow[m.Message | None]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CommunityParts:
+    """The parts that an orchestrator has only in a community."""
+
+    ledger: StoredLedger
+    admissions: Admissions
+    machines: Machines
+    operators: Operators
+    set_aside: StoredSetAside
+    response_audits: ResponseAudits
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Parts:
-    """The parts of an orchestrator through which its role acts. The optional ones exist only in a community."""
+    """The parts of an orchestrator through which its role acts."""
 
     effects: Effects
     pnodes: PNodes
@@ -48,12 +60,7 @@ class Parts:
     models: ServedModels
     draws: AuditDraws
     distrust: Distrust
-    ledger: StoredLedger | None
-    admissions: Admissions | None
-    operators: Operators | None
-    set_aside: StoredSetAside | None
-    response_audits: ResponseAudits | None
-    gossip: Gossip | None
+    community: CommunityParts | None
 
 
 class Role(HostingReports, Protocol):

@@ -70,14 +70,19 @@ class StoredLedger(Ledger):
     """The ledger, synchronized with the store. ``changed`` is called when a PNode's quarantine begins (with the reason) or ends ('')."""
 
     def __init__(
-        self, effects: Effects, community: Community, signer: Signer, changed: Callable[[PeerId, str], None]
+        self,
+        effects: Effects,
+        community: Community,
+        signer: Signer,
+        changed: Callable[[PeerId, str], None],
+        on_read: Callable[[Iterable[str]], None] = lambda keys: None,
     ) -> None:
         super().__init__(effects.limits)
         self._effects = effects
         self._community = community
         self._signer = signer
         self._changed = changed
-        self.on_read: Callable[[Iterable[str]], None] = lambda keys: None
+        self.on_read = on_read
         """Called with all keys of the ledger's folder, each time that the ledger was read."""
         self._shared_log = SharedLog(effects, entry_key, self._take)
         self._busy = False

@@ -64,20 +64,29 @@ class Owners(Protocol):
 class Operators:
     """Stores the certificates of operators, and derives from them and from ``owners`` the standing of each machine."""
 
-    def __init__(self, effects: Effects, community: Community, admissions: Admissions, owners: Owners) -> None:
+    def __init__(
+        self,
+        effects: Effects,
+        community: Community,
+        admissions: Admissions,
+        owners: Owners,
+        on_standing_changed: list[Callable[[PeerId], None]],
+        on_demotion: Callable[[], None],
+        session_privacies: Callable[[], Mapping[SessionId, Privacy]],
+    ) -> None:
         self._owners, self._owners_position = owners, 0
         self._owned: set[tuple[str, str]] = set()
         self._effects = effects
         self._community = community
         self._admissions = admissions
         self._certificates = Certificates()
-        self.on_standing_changed: list[Callable[[PeerId], None]] = []
+        self.on_standing_changed = on_standing_changed
         """Called for a PNode whose trust or owner has changed, or has become known."""
         self.on_judged: Callable[[], None] = lambda: None
         """Called whenever the standing of any machine may have changed, also of one that is not connected."""
-        self.on_demotion: Callable[[], None] = lambda: None
+        self._on_demotion = on_demotion
         """Called when a machine may have lost its trust, a role or its owner, even one that is not connected."""
-        self.session_privacies: Callable[[], Mapping[SessionId, Privacy]] = dict
+        self._session_privacies = session_privacies
         """Returns the privacy of the unfinished sessions, as far as it is known."""
         self._shared_log = SharedLog(effects, certificate_key, self._take)
         self._poll = Poll(effects.pace)
@@ -168,7 +177,7 @@ class Operators:
         self._next_end_unix_s = self._certificates.next_end_unix_s(self._judged_unix_s)
         self._judge([peer for peer, node in self._effects.nodes.items() if node.operator_known])
         if may_demote:
-            self.on_demotion()
+            self._on_demotion()
         self.on_judged()
 
     def _judge(self, peers: Iterable[PeerId]) -> None:
@@ -203,7 +212,7 @@ class Operators:
         """Sends the community's news to ``peers``, and to all PNodes if it has changed who may read their objects."""
         sessions = (
             m.SessionPrivacy(session=session, privacy=privacy)
-            for session, privacy in self.session_privacies().items()
+            for session, privacy in self._session_privacies().items()
             if privacy != documents_privacy(self._community.charter)
         )
         rights = m.ReadRights(machines=machines, sessions=tuple(sessions))

@@ -59,6 +59,8 @@ class Leases:
         seed: int,
         addresses: tuple[str, ...],
         after_round: Callable[[frozenset[SessionId]], None],
+        owned: Callable[[], list[SessionId]] = list,
+        has_sessions: Callable[[], bool] = bool,
         may_idle: bool = False,
     ) -> None:
         self._effects = effects
@@ -74,8 +76,8 @@ class Leases:
         self._has_written = False
         """Whether this orchestrator has written to the store since its last renewal."""
         self._linked: set[PeerId] = set()
-        self.owned: Callable[[], list[SessionId]] = list
-        self.has_sessions: Callable[[], bool] = bool
+        self._owned = owned
+        self._has_sessions = has_sessions
         """Returns whether a session of any orchestrator has not ended."""
         self.alone = False
         """Whether the store has no lease of another orchestrator."""
@@ -153,7 +155,7 @@ class Leases:
     def _is_idle(self) -> bool:
         if not self.may_idle or self._effects.awake < self._fast_until or self.store_health.in_doubt:
             return False
-        return not self.has_sessions()
+        return not self._has_sessions()
 
     # --- the round ------------------------------------------------------------------------------------------
 
@@ -188,7 +190,7 @@ class Leases:
             "counter": self._counter,
             "duration_s": limits.idle_lease_s if pace.idle else limits.lease_s,
             "addresses": list(self.own_addresses),
-            "sessions": list(self.owned()),
+            "sessions": list(self._owned()),
             "blind": not any(node.usable for node in self._effects.nodes.values()),
         }
         self.store_health.tried(WRITES)

@@ -77,10 +77,9 @@ class StandbyRole:
 
     def attach(self, parts: Parts) -> None:
         assert parts.effects.community is not None
-        assert parts.admissions is not None
-        assert parts.operators is not None
+        assert parts.community is not None
         self._parts, self._effects, self._community = parts, parts.effects, parts.effects.community
-        self._admissions, self._operators = parts.admissions, parts.operators
+        self._admissions, self._operators = parts.community.admissions, parts.community.operators
         self._age = CopyAge(self._saved_age, self._copy_of, parts.effects.out)
 
     def begin(self) -> None:
