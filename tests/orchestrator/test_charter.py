@@ -76,7 +76,7 @@ class Community(Stage):
     def _pnode(self, start: StartArguments) -> PNodeMachine:
         machine: Any = super()._pnode(start)
         joined = community(self.charter)
-        machine._community = machine._authority._community = joined
+        machine.community = machine._authority._community = joined
         return machine  # type: ignore[no-any-return]
 
     def publish(self, charter: Charter) -> None:

@@ -68,7 +68,7 @@ class Trusting(Community):
         for orchestrator in self.orchestrators:
             infos = orchestrator.machine._effects.nodes  # type: ignore[union-attr]
             found.append([infos[pnode.peer].operator for pnode in self.pnodes])
-        found.append([pnode.machine._community.operator for pnode in self.pnodes])  # type: ignore[union-attr]
+        found.append([pnode.machine.community.operator for pnode in self.pnodes])  # type: ignore[union-attr]
         return found
 
 
@@ -183,7 +183,7 @@ async def test_a_pnode_warns_until_the_operator_decides(stage: Trusting, until_u
 
     async def told() -> list[str]:
         lines: list[str] = []
-        task = asyncio.create_task(volunteer.warn_of_expiry(pnode.peer, pnode.machine._community, lines.append))
+        task = asyncio.create_task(volunteer.warn_of_expiry(pnode.peer, pnode.machine.community, lines.append))
         for _ in range(3):
             await asyncio.sleep(0)
         task.cancel()

@@ -5,5 +5,6 @@
 - ``hosting``: tickets, loading, snapshots and reports, which all hosted VNodes share.
 - ``pipeline``, ``data_parallel``, ``inference``: a pipeline stage, a contributor or updater, and a replica.
 - ``audit``: receipts and evidence of its own work, and checks of its neighbors'.
+- ``fence``, ``authority``, ``quarantine``: which commands it obeys, and why the community gives it no work.
 - ``limits``, ``memory``, ``weight_cache``: the volunteer's limits, the memory budget, and the weights on its disk.
 """

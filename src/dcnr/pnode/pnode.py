@@ -1,4 +1,4 @@
-"""The root state machine of a PNode: routes each event to the responsible component, and sends heartbeats to the orchestrators."""
+"""The root state machine of a PNode: routes each event to the responsible component, and sends heartbeats."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ from dcnr.community.trust.readers import Reader, documents_privacy, may_read
 from dcnr.errors import DCNRError
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256, is_sha256
 from dcnr.model.memory_budget import Priority
-from dcnr.pnode.activity import ADVICE, Activity
+from dcnr.pnode.activity import Activity
 from dcnr.pnode.authority import Authority
 from dcnr.pnode.compute_queue import ComputeQueue
 from dcnr.pnode.continuation import Continuation
+from dcnr.pnode.data_parallel.contributor import ContributorSession
 from dcnr.pnode.data_parallel.group import MachineGroup
 from dcnr.pnode.data_parallel.local_step import SumSigner
 from dcnr.pnode.data_parallel.sessions import ContributorSessions
@@ -24,53 +25,19 @@ from dcnr.pnode.data_parallel.worker_process import INT8_WORKER, ModelProcessMan
 from dcnr.pnode.fence import FENCE, Fence
 from dcnr.pnode.handover import Handover
 from dcnr.pnode.home import HomeCollector
+from dcnr.pnode.hosting.host import Host
 from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.inference.replicas import LocalReplicas
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.links import LinkManager
 from dcnr.pnode.memory import PNodeMemory
 from dcnr.pnode.pipeline.inputs import answer_to
+from dcnr.pnode.quarantine import Quarantine
 from dcnr.pnode.tasks import handles_of
 from dcnr.pnode.weight_cache import WeightCache
+from dcnr.protocol import machine as e
 from dcnr.protocol import messages as m
-from dcnr.protocol.machine import (
-    AddressesChanged,
-    CachesResized,
-    Computed,
-    ComputeFailed,
-    Downloaded,
-    DrawAgain,
-    DrawnAgain,
-    Effect,
-    Emit,
-    Event,
-    Fetched,
-    GroupChanged,
-    HomeScanned,
-    Instant,
-    Kept,
-    LinkDown,
-    LinkUp,
-    MemoryOffered,
-    Pause,
-    Persist,
-    Persisted,
-    PersistFailed,
-    Received,
-    Release,
-    Send,
-    Served,
-    Settle,
-    Shutdown,
-    Throttled,
-    Tick,
-    TransferEvent,
-    TransferFailed,
-    Upload,
-    Uploaded,
-    WeightsReserved,
-    WorkerActive,
-)
+from dcnr.protocol.machine import Instant
 from dcnr.protocol.machine.flow import Flows
 from dcnr.protocol.messages import FrameStatus
 
@@ -78,18 +45,11 @@ INT8_WITHDRAWN = "int8_withdrawn"
 """Kind of the event after which the PNode must no longer announce that it trains on int8 weights."""
 _COMPLETE_EVERY = 20
 """Every this many heartbeats, one includes the rarely changing statement that a mirror has replaced the store."""
-_NOTICE_JITTER_S = 2.0
-"""Latency moves the end of a quarantine by less than this between two notices, which is no change of the PNode's status."""
+_HOME_COPIED = "a process with a copy of this home folder was refused: start it with its own --home"
+_HostCommand = m.Replaced | m.StepClose | m.Gather | m.SnapshotAt | m.Committed | m.Abandoned | m.Settled
 _FROM_ORCHESTRATORS = (
-    m.Exchange
-    | m.RecallStates
-    | m.Unneeded
-    | m.NewAddresses
-    | m.ServeModel
-    | m.AuditAnswer
-    | m.Drain
-    | m.FetchPiece
-    | m.NotPassed
+    *(m.Exchange, m.RecallStates, m.Unneeded, m.NewAddresses, m.Drain),
+    *(m.ServeModel, m.AuditAnswer, m.FetchPiece, m.NotPassed),
 )
 """Commands that are ignored unless a connected orchestrator sends them, also in a network without identities."""
 
@@ -97,7 +57,9 @@ _FROM_ORCHESTRATORS = (
 class PNodeMachine:
     """The state machine (:mod:`dcnr.protocol.machine`) of one PNode.
 
-    ``fence`` and ``continuation`` are the contents of these files in the home. ``bootstrap`` are addresses of orchestrators.
+    ``fence`` and ``continuation`` are the contents of these files in the home. ``bootstrap`` are addresses of
+    orchestrators. Without a ``community``, the network has no identities, and the PNode no ``presence``. ``secret`` is
+    the key of the tokens with which other PNodes read pieces of releases here.
     """
 
     def __init__(
@@ -115,23 +77,20 @@ class PNodeMachine:
         continuation: bytes | None = None,
         secret: bytes = b"",
     ) -> None:
-        """``community`` is the community that the PNode has joined; ``None`` = a network without identities, and without ``presence``.
-        ``secret`` is the key of the tokens with which other PNodes read pieces of releases here."""
         self.peer = peer
         self.incarnation = incarnation
         self.limits = limits
         self.secret = secret
-        self._out: list[Effect] = []
+        self._out: list[e.Effect] = []
         self._now = Instant(0.0)
         self._handled_at: Instant | None = None
         self._heartbeat_at: Instant | None = None
         self._heartbeats = 0
         self._shrunk = False
-        """Whether the memory limit was lowered below what the work has reserved. A new placement may also exceed it for a moment."""
+        """Whether the memory limit was lowered below the reservations. A new placement may also exceed it briefly."""
         self._repeat_at: Instant | None = None
         self._frames_at: Instant | None = None
-        self._quarantine: tuple[m.Quarantined, Instant] | None = None
-        """The most recent notice that the community gives this PNode no work for a while, and the time at which that ends."""
+        self._quarantine = Quarantine(self._out)
         self._restart: tuple[m.WorkerRestart, ...] = ()
         """The newest restart of a worker, if there was one."""
         self._restart_at = Instant(0.0)
@@ -144,7 +103,7 @@ class PNodeMachine:
         self._compute_queue = ComputeQueue(ids, limits, self._out)
         self._links = LinkManager(bootstrap=bootstrap, limits=limits, seed=seed, out=self._out)
         self._fence = Fence(fence, self._out)
-        self._community = community
+        self.community = community
         self._continuation = Continuation(continuation, "" if community is None else community.id, self._out)
         self._authority = Authority(community, self._links.orchestrators)
         self._links.is_standby = self._authority.is_standby
@@ -226,7 +185,7 @@ class PNodeMachine:
                 sources=(),
                 registered=lambda peer: (),
                 in_use=lambda peer: any(peer in host.neighbours for host in self._hosts.values()),
-                emit=lambda kind, data: self._out.append(Emit(kind=kind, data=data)),
+                emit=lambda kind, data: self._out.append(e.Emit(kind=kind, data=data)),
                 limits=limits,
                 seed=seed,
                 out=self._out,
@@ -234,7 +193,7 @@ class PNodeMachine:
 
     # --- the machine's interface ----------------------------------------------------------------------------
 
-    def handle(self, now: Instant, event: Event) -> list[Effect]:
+    def handle(self, now: Instant, event: e.Event) -> list[e.Effect]:
         gap_s = now - (now if self._handled_at is None else self._handled_at)
         if gap_s > 2 * self.limits.heartbeat_interval_s:
             self._compute_queue.skip(gap_s)
@@ -242,52 +201,48 @@ class PNodeMachine:
             self._servings.skip(gap_s)
         self._now = self._handled_at = self._hosts.now = self._contributors.now = now
         if self._gossip is not None and self._gossip.handle(now, event):
-            event = Tick()
+            event = e.Tick()
         match event:
-            case Tick():
+            case e.Tick():
                 pass
-            case Received():
+            case e.Received():
                 self._received(event)
-            case LinkUp():
+            case e.LinkUp():
                 self._link_up(event)
-            case LinkDown():
-                self._links.down(now, event)
-                self._weights.link_down(event.peer)
-                self._hosts.drop_audits_of(event.peer)
-                if not event.peer and event.reason_code == "excluded":  # An orchestrator has refused the registration.
-                    self._excluded()
-            case Computed() | ComputeFailed():
+            case e.LinkDown():
+                self._link_down(event)
+            case e.Computed() | e.ComputeFailed():
                 self._returned(event)
-            case WorkerActive():
+            case e.WorkerActive():
                 self._compute_queue.active(now)
-            case HomeScanned():
+            case e.HomeScanned():
                 self._home.scanned(now, event)
-            case WeightsReserved():
+            case e.WeightsReserved():
                 self._weights.reserved(now, event)
-            case Persisted(key=key) | PersistFailed(key=key):
+            case e.Persisted(key=key) | e.PersistFailed(key=key):
                 if key == FENCE:
-                    self._fence.persisted(event.reason if isinstance(event, PersistFailed) else None)
-            case Downloaded() | Fetched() | Kept() | Uploaded() | TransferFailed():
+                    self._fence.persisted(event.reason if isinstance(event, e.PersistFailed) else None)
+            case e.Downloaded() | e.Fetched() | e.Kept() | e.Uploaded() | e.TransferFailed():
                 self._transferred(event)
-            case Served():
+            case e.Served():
                 self._servings.served(event)
-            case CachesResized():
+            case e.CachesResized():
                 self._servings.resized(event)
-            case DrawnAgain(peer=peer, message=answered):
-                self._out.append(Send(peer=peer, message=answered))
-            case AddressesChanged(addresses=addresses):
+            case e.DrawnAgain(peer=peer, message=answered):
+                self._out.append(e.Send(peer=peer, message=answered))
+            case e.AddressesChanged(addresses=addresses):
                 if self._gossip is not None:
                     self._gossip.move(now, addresses)
-            case GroupChanged(members=members):
+            case e.GroupChanged(members=members):
                 self._processes.regroup(members)
-            case Pause(on=on, reason=reason):
+            case e.Pause(on=on, reason=reason):
                 self._handover.pause(now, on, reason)
-            case MemoryOffered(memory_bytes=memory_bytes):
+            case e.MemoryOffered(memory_bytes=memory_bytes):
                 self._shrunk |= memory_bytes < self._memory.limit_bytes
                 self._memory.set_limit(memory_bytes)
-            case Throttled(seconds=seconds):
+            case e.Throttled(seconds=seconds):
                 self._compute_queue.skip(seconds)
-            case Shutdown(reason=reason):
+            case e.Shutdown(reason=reason):
                 self._handover.depart(now, reason)
             case _:
                 raise AssertionError(f"a PNode does not handle {type(event).__name__}")
@@ -314,29 +269,24 @@ class PNodeMachine:
     def close(self) -> None:
         self._flows.stop_everywhere()
 
-    @property
-    def community(self) -> Community | None:
-        """The community that this PNode has joined; ``None`` = a network without identities."""
-        return self._community
-
     def check_frame(self, peer: PeerId, frame: m.TensorFrame) -> str | None:
-        """Returns why an incoming frame's payload is dropped; ``None`` = it is kept. A refused frame is still delivered, with handle 0."""
+        """Returns why a frame's payload is dropped; ``None`` = it is kept. A refused frame arrives with handle 0."""
         status, reason = self._status(peer, frame)
         return None if status is FrameStatus.ACCEPTED else f"{status.name}: {reason}"
 
     def activity(self) -> Activity:
         """Returns a summary of this PNode's work, for the volunteer's display."""
         hosted = {
-            h.session: (
-                h.tickets.model_name or h.model.definition.name,
-                sum(p.peer == self.peer for p in h.tickets.placement),
+            host.session: (
+                host.tickets.model_name or host.model.definition.name,
+                sum(spot.peer == self.peer for spot in host.tickets.placement),
             )
-            for h in self._hosts.values()
-            if h.accepted
+            for host in self._hosts.values()
+            if host.accepted
         }
         process = self._processes.current
         shares = () if process is None or process.cut is None else process.cut.shares
-        notice = self._quarantine[0] if self._quarantine and self._now < self._quarantine[1] else None
+        notice = self._quarantine.in_force(self._now)
         return Activity(
             gpu=process is not None and process.gpu_lanes > 0,
             orchestrators=self._links.linked_addresses(),
@@ -351,11 +301,12 @@ class PNodeMachine:
             hosted=hosted,
             servings=self._servings.activity(),
             contributes={
-                s: each.ticket.model_name or each.model.definition.name for s, each in self._contributors.items()
+                session: contributor.ticket.model_name or contributor.model.definition.name
+                for session, contributor in self._contributors.items()
             },
             quarantine=notice if notice and not notice.only_inference else None,
             distrust=notice if notice and notice.only_inference else None,
-            notice_until=self._quarantine[1] if self._quarantine else 0.0,
+            notice_until=self._quarantine.until,
             restart=next(iter(self._restart), None),
             home_problem=self._home.problem,
             members={
@@ -367,19 +318,19 @@ class PNodeMachine:
     def may_hold_documents(self) -> bool:
         """Whether this machine may keep the community's documents, as far as it knows."""
         standing = self._standing()
-        if self._community is None or standing is None:
+        if self.community is None or standing is None:
             return not self._home.excluded
-        return not self._home.excluded and may_read(standing, documents_privacy(self._community.charter))
+        return not self._home.excluded and may_read(standing, documents_privacy(self.community.charter))
 
     def _standing(self) -> Reader | None:
         """This PNode's standing in its community; ``None`` = no orchestrator has told it."""
-        community = self._community
+        community = self.community
         if community is None or community.operator is None:
             return None
         return Reader(trusted=bool(community.operator), person=community.person)
 
     def _excluded(self) -> None:
-        """Ends all work and deletes its files, unless the refusal was that of a standby that knows less than the store."""
+        """Ends all work and deletes its files, unless only a standby has refused, which knows less than the store."""
         if self._home.excluded or self._authority.store_orchestrators():
             return
         for host in list(self._hosts.values()):
@@ -390,11 +341,11 @@ class PNodeMachine:
         self._home.exclude(self._now)
 
     def _restarted(self, session: SessionId, reason: str) -> None:
-        """Reports the restart of a worker process. Orchestrators are told at once, before the failures that follow from it."""
+        """Reports a worker process's restart. Orchestrators are told at once, before the failures that it causes."""
         number = 1 + sum(restart.number for restart in self._restart)
         self._restart = (m.WorkerRestart(number=number, session=session, reason=reason),)
         self._restart_at = self._now
-        self._out.append(Emit(kind="worker_restarted", session=session or None, data={"reason": reason}))
+        self._out.append(e.Emit(kind="worker_restarted", session=session or None, data={"reason": reason}))
         self._heartbeat()
 
     # --- time -----------------------------------------------------------------------------------------------
@@ -423,10 +374,10 @@ class PNodeMachine:
             for host in self._hosts.values():
                 host.snapshots.repeat_stored()
             self._repeat_at = None
-        if self._repeat_at is None and any(h.snapshots.stored for h in self._hosts.values()):
+        if self._repeat_at is None and any(host.snapshots.stored for host in self._hosts.values()):
             self._repeat_at = Instant(now + self.limits.stored_repeat_s)
-        soonest = [t for h in self._hosts.values() if (t := h.outbox.send_again(now)) is not None]
-        self._frames_at = min(soonest) if soonest else None
+        resends = (host.outbox.send_again(now) for host in self._hosts.values())
+        self._frames_at = min((time for time in resends if time is not None), default=None)
         self._hosts.expire()
 
     def _grant_gpu(self) -> None:
@@ -434,14 +385,14 @@ class PNodeMachine:
             process = self._processes.current
             self._servings.gpu.advance(
                 self._now,
-                trusted=self._community is None or bool(self._community.operator),
+                trusted=self.community is None or bool(self.community.operator),
                 trains=bool(self._hosts or self._contributors),
                 trains_on_gpu=bool(self._accelerator) and process is not None and process.worker != INT8_WORKER,
             )
 
     def _peers_to_dial(self) -> set[PeerId]:
-        """Returns the peers that frames or split inference models wait for. Orchestrators are reached at their bootstrap addresses."""
-        return {peer for h in self._hosts.values() for peer in h.outbox.waits_for()} | self._servings.neighbours()
+        """Returns the peers that frames or split models wait for. Orchestrators have their bootstrap addresses."""
+        return {peer for host in self._hosts.values() for peer in host.outbox.waits_for()} | self._servings.neighbours()
 
     def _heartbeat(self, *, complete: bool = False) -> None:
         self._heartbeats += 1
@@ -487,16 +438,14 @@ class PNodeMachine:
             budget=self._memory.report(),
         )
         for peer in dict.fromkeys(self._links.orchestrators()):
-            self._out.append(Send(peer=peer, message=message))
+            self._out.append(e.Send(peer=peer, message=message))
 
     # --- links, tasks and transfers -------------------------------------------------------------------------
 
-    def _link_up(self, event: LinkUp) -> None:
+    def _link_up(self, event: e.LinkUp) -> None:
         self._links.up(self._now, event)
         if event.role == "orchestrator":
-            # A quarantine may have ended while this machine slept. If not, the orchestrator repeats it on the new connection.
-            if self._quarantine is not None:
-                self._quarantine = self._quarantine[0], self._now
+            self._quarantine.reconnected(self._now)
             self._home.excluded = self._home.excluded and self._authority.is_standby(event.peer)
             self._home.report_again(self._now)
             self._heartbeat(complete=True)
@@ -507,89 +456,81 @@ class PNodeMachine:
             if neighbour is None or neighbour.incarnation == event.incarnation:
                 host.link_up(event.peer)
 
-    def _returned(self, event: Computed | ComputeFailed) -> None:
-        if isinstance(event, ComputeFailed) and event.reason_code == "no_kernels" and not self._processes.int8_failure:
+    def _link_down(self, event: e.LinkDown) -> None:
+        self._links.down(self._now, event)
+        self._weights.link_down(event.peer)
+        self._hosts.drop_audits_of(event.peer)
+        if not event.peer and event.reason_code == "excluded":  # An orchestrator has refused the registration.
+            self._excluded()
+
+    def _returned(self, event: e.Computed | e.ComputeFailed) -> None:
+        if (
+            isinstance(event, e.ComputeFailed)
+            and event.reason_code == "no_kernels"
+            and not self._processes.int8_failure
+        ):
             self._processes.int8_failure = event.reason
-            self._out.append(Emit(kind=INT8_WITHDRAWN, data={"reason": event.reason}))
+            self._emit(INT8_WITHDRAWN, reason=event.reason)
         if self._processes.owns(event.task):
             self._processes.returned(event)
             return
         running = self._compute_queue.finished(self._now, event.task)
         host, job = running.host, running.job
         if host.dropped:
-            if isinstance(event, Computed) and (handles := handles_of(event.result)):
-                self._out.append(Release(handles=handles))
+            if isinstance(event, e.Computed) and (handles := handles_of(event.result)):
+                self._out.append(e.Release(handles=handles))
             self._hosts.release_retired()
-        elif isinstance(event, Computed):
+        elif isinstance(event, e.Computed):
             job.done(event.result)
         else:
             host.fail(event.vnode or job.vnode, job.step, job.microbatch, "compute", event.reason)
 
     def _user_of(self, transfer: int) -> SessionId | None:
         """Returns the session whose host or contributor waits for a transfer; ``None`` = none does."""
-        hosts = (session for session, host in self._hosts.items() if host.owns(transfer))
-        contributors = (session for session, each in self._contributors.items() if each.owns(transfer))
-        return next(hosts, None) or next(contributors, None)
+        users: list[tuple[SessionId, Host | ContributorSession]] = [*self._hosts.items(), *self._contributors.items()]
+        return next((session for session, user in users if user.owns(transfer)), None)
 
-    def _transferred(self, event: TransferEvent) -> None:
-        if self._weights.owns(event.id):
-            self._weights.transferred(event)
-            return
-        host = next((host for host in self._hosts.values() if host.owns(event.id)), None)
-        contributor = next((each for each in self._contributors.values() if each.owns(event.id)), None)
-        if host is not None:
-            host.transferred(event)
-        elif contributor is not None:
-            contributor.transferred(event)
-        elif isinstance(event, Downloaded):
-            self._out.append(Release(handles=(event.handle,)))
-        elif isinstance(event, Fetched):
-            self._out.append(Release(handles=tuple(tensor.handle for tensor in event.tensors)))
+    def _transferred(self, event: e.TransferEvent) -> None:
+        users: list[WeightCache | Host | ContributorSession]
+        users = [self._weights, *self._hosts.values(), *self._contributors.values()]
+        if (user := next((user for user in users if user.owns(event.id)), None)) is not None:
+            user.transferred(event)
+        elif isinstance(event, e.Downloaded):
+            self._out.append(e.Release(handles=(event.handle,)))
+        elif isinstance(event, e.Fetched):
+            self._out.append(e.Release(handles=tuple(tensor.handle for tensor in event.tensors)))
 
     # --- messages -------------------------------------------------------------------------------------------
 
-    def _received(self, event: Received) -> None:
+    def _received(self, event: e.Received) -> None:
         peer, message = event.peer, event.message
         if reason := self._authority.refuses(peer, message):
-            data = {"peer": peer, "message": type(message).__name__, "reason": reason}
-            self._out.append(Emit(kind="command_refused", data=data))
-            return
-        if isinstance(message, _FROM_ORCHESTRATORS) and peer not in self._links.orchestrators():
-            return
-        hosts = self._hosts
+            self._emit("command_refused", peer=peer, message=type(message).__name__, reason=reason)
+        elif not isinstance(message, _FROM_ORCHESTRATORS) or peer in self._links.orchestrators():
+            self._dispatch(peer, message)
+
+    def _dispatch(self, peer: PeerId, message: m.Message) -> None:
         match message:
             case m.TensorFrame():
                 self._frame(peer, message)
             case m.FrameAck():
-                host = hosts.get(message.session)
-                if host is not None and message.source_instance == host.instance:
-                    host.outbox.answered(self._now, peer, message)
+                self._frame_answered(peer, message)
             case m.Tickets():
-                self._flows.start(hosts.take(peer, message))
+                self._flows.start(self._hosts.take(peer, message))
             case m.Withdraw():
-                self._contributors.withdraw(message)
-                self._flows.start(hosts.withdraw(peer, message))
+                self._withdraw(peer, message)
             case m.Contribute():
-                hosts.end_if_replaced(message)
-                self._contributors.take(message, self._handover.away)
+                self._contribute(message)
             case m.Work():
                 self._contributors.work(message)
             case m.Exchange():
                 self._contributors.exchange(peer, message)
             case m.Adopt():
-                self._flows.start(hosts.adopt(peer, message))
-            case m.Orchestrators(addresses=addresses):
-                self._links.learn_orchestrators(self._now, peer, (*addresses, *message.standbys))
-                self._remember()
-                if peer in self._links.orchestrators() and self._continuation.heard(message.continuation):
-                    self._heartbeat(complete=True)
-            case m.RecallStates(session=session, token=token):
-                # Uploads of states that are not here fail at once.
-                for sha256 in map(Sha256, filter(is_sha256, message.objects)) if self._fence.get(session) else ():
-                    id = self._ids.next()
-                    self._out.append(
-                        Upload(id=id, peer=peer, session=session, sha256=sha256, size_bytes=0, token=token)
-                    )
+                self._flows.start(self._hosts.adopt(peer, message))
+            case m.Orchestrators():
+                self._learn_orchestrators(peer, message)
+            case m.RecallStates():
+                self._recall_states(peer, message)
             case m.Unneeded():
                 self._home.unneeded(peer, message)
             case m.FetchPiece():
@@ -601,64 +542,82 @@ class PNodeMachine:
             case m.NewAddresses():
                 self._links.moved(message)
             case m.OpenMicrobatch() | m.Feed() | m.Compare():
-                if (host := hosts.commanded(peer, message.session, message.epoch, message.instance)) is not None:
-                    hosts.used(host)
-                    host.obey(peer, message)
-                elif isinstance(message, m.OpenMicrobatch) and not self._fence.is_stale(message.session, message.epoch):
-                    refusal = answer_to(message, "no ticket for this instance here")
-                    self._out.append(Send(peer=peer, message=refusal))
+                self._compute(peer, message)
             case m.Replaced() | m.StepClose() | m.Gather():
-                if (host := hosts.commanded(peer, message.session, message.epoch, message.instance)) is not None:
-                    host.obey(peer, message)
+                self._command_host(peer, message, message.instance)
             case m.SnapshotAt() | m.Committed() | m.Abandoned():
-                if (host := hosts.commanded(peer, message.session, message.epoch)) is not None:
-                    host.obey(peer, message)
-            case m.Settled(session=session, epoch=epoch):
-                if self._fence.get(session) is not None and not self._fence.refuses(peer, session, epoch):
-                    self._out.append(Settle(session=session, step=message.step))  # Also if it has moved away.
-                    if (host := hosts.commanded(peer, session, epoch)) is not None:
-                        host.obey(peer, message)
+                self._command_host(peer, message)
+            case m.Settled():
+                self._settled(peer, message)
             case m.Marked():
-                hosts.peer_snapshot_complete(peer, message)
+                self._hosts.peer_snapshot_complete(peer, message)
             case m.Guard():
-                hosts.hold_replicas(peer, message)
+                self._hosts.hold_replicas(peer, message)
             case m.ServeModel():
                 self._servings.serve(self._now, peer, message, self._handover.away)
             case m.EndServing(serving=serving):
                 self._servings.end(peer, serving)
             case m.AuditAnswer(receipt=receipt, cache_salt=cache_salt):
-                self._out.append(DrawAgain(peer=peer, receipt=receipt, cache_salt=cache_salt))
+                self._out.append(e.DrawAgain(peer=peer, receipt=receipt, cache_salt=cache_salt))
             case m.Drain(on=on):
                 self._handover.drain(on)
             case m.MoveRefused(session=session):
-                if (hosted := hosts.get(session)) is not None and hosted.owner == peer:
-                    self._handover.move_refused(session)
-            case m.HomeCopied():
-                data = {
-                    "host": message.hostname,
-                    "address": ",".join(message.addresses),
-                    "reason": "a process with a copy of this home folder was refused: start it with its own --home",
-                }
-                self._out.append(Emit(kind="home_copied", data=data))
-            case m.Quarantined(reason=reason, seconds=seconds):
-                before = self._quarantine
-                # All orchestrators repeat it, with the time left.
-                if before is not None and before[0].reason == reason:
-                    if message.only_inference and seconds <= 0:  # The next one has the same reason.
-                        self._quarantine = None
-                    elif seconds <= 0 or abs(self._now + seconds - before[1]) > _NOTICE_JITTER_S:
-                        self._quarantine = before[0], Instant(self._now + seconds)
-                elif seconds > 0:
-                    self._quarantine = message, Instant(self._now + seconds)
-                    advice = {"reason": reason, "seconds": round(seconds), "next": ADVICE}
-                    self._out.append(Emit(kind="distrusted" if message.only_inference else "quarantined", data=advice))
+                self._move_refused(peer, session)
+            case m.HomeCopied(hostname=hostname, addresses=addresses):
+                self._emit("home_copied", host=hostname, address=",".join(addresses), reason=_HOME_COPIED)
+            case m.Quarantined():
+                self._quarantine.heard(self._now, message)
             case _:
-                unknown = {"peer": peer, "message": type(message).__name__}
-                self._out.append(Emit(kind="unexpected_message", data=unknown))
+                self._emit("unexpected_message", peer=peer, message=type(message).__name__)
+
+    def _emit(self, kind: str, **data: str) -> None:
+        self._out.append(e.Emit(kind=kind, data=data))
+
+    def _withdraw(self, peer: PeerId, message: m.Withdraw) -> None:
+        self._contributors.withdraw(message)
+        self._flows.start(self._hosts.withdraw(peer, message))
+
+    def _contribute(self, message: m.Contribute) -> None:
+        self._hosts.end_if_replaced(message)
+        self._contributors.take(message, self._handover.away)
+
+    def _learn_orchestrators(self, peer: PeerId, message: m.Orchestrators) -> None:
+        self._links.learn_orchestrators(self._now, peer, (*message.addresses, *message.standbys))
+        self._remember()
+        if peer in self._links.orchestrators() and self._continuation.heard(message.continuation):
+            self._heartbeat(complete=True)
+
+    def _recall_states(self, peer: PeerId, message: m.RecallStates) -> None:
+        """Uploads states of a session that this PNode has hosted. Uploads of states that are not here fail at once."""
+        if self._fence.get(message.session) is not None:
+            upload = partial(e.Upload, peer=peer, session=message.session, size_bytes=0, token=message.token)
+            for sha256 in filter(is_sha256, message.objects):
+                self._out.append(upload(id=self._ids.next(), sha256=Sha256(sha256)))
+
+    def _compute(self, peer: PeerId, message: m.OpenMicrobatch | m.Feed | m.Compare) -> None:
+        if (host := self._hosts.commanded(peer, message.session, message.epoch, message.instance)) is not None:
+            self._hosts.used(host)
+            host.obey(peer, message)
+        elif isinstance(message, m.OpenMicrobatch) and not self._fence.is_stale(message.session, message.epoch):
+            self._out.append(e.Send(peer=peer, message=answer_to(message, "no ticket for this instance here")))
+
+    def _command_host(self, peer: PeerId, message: _HostCommand, instance: int | None = None) -> None:
+        if (host := self._hosts.commanded(peer, message.session, message.epoch, instance)) is not None:
+            host.obey(peer, message)
+
+    def _settled(self, peer: PeerId, message: m.Settled) -> None:
+        session = message.session
+        if self._fence.get(session) is not None and not self._fence.refuses(peer, session, message.epoch):
+            self._out.append(e.Settle(session=session, step=message.step))  # Also if it has moved away.
+            self._command_host(peer, message)
+
+    def _move_refused(self, peer: PeerId, session: SessionId) -> None:
+        if (host := self._hosts.get(session)) is not None and host.owner == peer:
+            self._handover.move_refused(session)
 
     def _community_changed(self, peer: PeerId, news: m.CommunityNews) -> None:
-        """Applies new versions of the charter and the exclusion lists, and drops what removed orchestrators had ordered."""
-        community = self._community
+        """Applies new charter versions and exclusion lists, and drops what removed orchestrators had ordered."""
+        community = self.community
         if community is None:
             return
         if news.rights is not None and not self._authority.is_standby(peer):  # A standby may have missed a removal.
@@ -668,20 +627,20 @@ class PNodeMachine:
         try:
             community.hear(self._from_standby(community, news) if self._authority.is_standby(peer) else news)
         except DCNRError as error:
-            self._out.append(Emit(kind="charter_refused", data={"reason": str(error)}))
+            self._emit("charter_refused", reason=str(error))
         else:
             if set(charters.envelopes) - set(news.charters):  # The orchestrator lacks a version.
                 answer = m.CommunityNews(charters=charters.envelopes, blocked=(), revoked=())
-                self._out.append(Send(peer=peer, message=answer))
+                self._out.append(e.Send(peer=peer, message=answer))
         if charters.frozen not in ("", before):
-            self._out.append(Emit(kind="charter_fork", data={"reason": charters.frozen}))
+            self._emit("charter_fork", reason=charters.frozen)
         self._hosts.void(community.charter.orchestrators)
         if (self._standing(), charters.envelopes) != rights:
             self._home.report_again(self._now)
         self._remember()
 
     def _from_standby(self, community: Community, news: m.CommunityNews) -> m.CommunityNews:
-        """Returns what counts of a standby's news, which may be stale: it lifts no exclusion, and the store's orchestrators come first."""
+        """Filters a standby's news, which may be stale: it lifts no exclusion, and the store's orchestrators win."""
         known = replace(news, blocked=tuple(community.blocked), revoked=tuple(community.revoked), operator_known=False)
         if self._authority.store_orchestrators():
             return known
@@ -689,12 +648,12 @@ class PNodeMachine:
 
     def _remember(self) -> None:
         """Persists what the next start needs to find the community without its invite."""
-        if self._community is None:
+        if self.community is None:
             return
-        data = remembered(self._community, self._links.known())
+        data = remembered(self.community, self._links.known())
         if data != self._remembered:
             self._remembered = data
-            self._out.append(Persist(key=COMMUNITY, data=data))
+            self._out.append(e.Persist(key=COMMUNITY, data=data))
 
     # --- frames ---------------------------------------------------------------------------------------------
 
@@ -721,10 +680,14 @@ class PNodeMachine:
         host = self._hosts.get(frame.session)
         if status is FrameStatus.DUPLICATE and host is not None:
             host.duplicate_frame(peer, frame)
-        self._out.append(Send(peer=peer, message=frame.ack(status, reason)))
+        self._out.append(e.Send(peer=peer, message=frame.ack(status, reason)))
         if status is FrameStatus.ACCEPTED:
             assert host is not None
             self._hosts.used(host)
             host.frame(frame)
         elif kept:
-            self._out.append(Release(handles=(frame.tensor.handle,)))
+            self._out.append(e.Release(handles=(frame.tensor.handle,)))
+
+    def _frame_answered(self, peer: PeerId, ack: m.FrameAck) -> None:
+        if (host := self._hosts.get(ack.session)) is not None and ack.source_instance == host.instance:
+            host.outbox.answered(self._now, peer, ack)
