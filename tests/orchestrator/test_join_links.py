@@ -174,6 +174,11 @@ def test_removing_an_organizer_ends_the_links_that_she_has_made_for_others():
     assert orchestrator.ask(m.GetProfile(key="new"))["name"] == "Ida"
 
 
+def test_every_request_about_people_has_a_row_that_says_who_may_send_it():
+    routed = set(Orchestrator({})._machine._clients.people._routes)
+    assert set(get_args(m.PeopleRequest)) - routed == {m.AsOrganizer, m.FreezeCandidate}, "these wrap other requests"
+
+
 @contextmanager
 def stored_by_the_last_release():
     """Lets unconfirmed people submit, as they could when the stores of 0.6.0 were written."""

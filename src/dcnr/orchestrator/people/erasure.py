@@ -5,7 +5,6 @@ An erasure is logged as begun before it deletes anything, and the name goes last
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import Any
@@ -22,7 +21,6 @@ from dcnr.orchestrator.people.labels import read_label
 from dcnr.orchestrator.people.own_data import own_data
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.protocol import messages as m
-from dcnr.protocol.machine.flow import Flow
 
 
 @dataclass(eq=False, repr=False)
@@ -31,26 +29,17 @@ class Erasure:
 
     plans: ErasurePlans
     changes: PeopleChanges
-    authenticate: Callable[[str], Flow[Person]]
-    """Returns the person with a personal key."""
 
     def __post_init__(self) -> None:
         changes = self.changes
         self._effects, self._directory, self._submissions = changes.effects, changes.directory, changes.submissions
 
-    async def answer(self, message: m.ErasureRequest, actor: Actor) -> dict[str, Any]:
-        match message:
-            case m.GetOwnData(key=key, after=after):
-                person, votes = await self.authenticate(key), await self.changes.votes.fresh()
-                return await own_data(self._effects, self._submissions, votes, person, after)
-            case m.RequestErasure(key=key, requested=requested):
-                return await self._request(await self.authenticate(key), REQUESTED if requested else "")
-            case m.ListErasable():
-                return self._erasable(await self._directory.fresh())
-            case m.GetErasurePlan(name=name, person=id):
-                return asdict(await self.plans.of(erasure.find(await self._directory.fresh(), id, name)))
-            case m.ErasePerson():
-                return await self._erase(message, actor)
+    async def own_data(self, message: m.GetOwnData, person: Person) -> dict[str, Any]:
+        votes = await self.changes.votes.fresh()
+        return await own_data(self._effects, self._submissions, votes, person, message.after)
+
+    async def plan(self, message: m.GetErasurePlan) -> dict[str, Any]:
+        return asdict(await self.plans.of(erasure.find(await self._directory.fresh(), message.person, message.name)))
 
     async def deliver_label(self, label: str, data: bytes) -> None:
         """Stores a label that was set aside. If its person is erased, a tombstone makes the sender delete it. Raises ``ValueError``."""
@@ -61,14 +50,15 @@ class Erasure:
         if labels.owner_of(label) in (await self._submissions.fresh()).erased:
             await self._submissions.delete_texts([label])
 
-    async def _request(self, person: Person, stage: str) -> dict[str, Any]:
+    async def request(self, message: m.RequestErasure, person: Person) -> dict[str, Any]:
+        stage = REQUESTED if message.requested else ""
         if person is self._directory.state.owner:
             raise Refused("this needs a personal key", reason_code="not_a_person")
         outcome = await self._directory.act(lambda directory: erasure.request(directory, person.id, stage))
         return {"erasure": person.erasure} | outcome
 
-    @staticmethod
-    def _erasable(directory: Directory) -> dict[str, Any]:
+    async def erasable(self) -> dict[str, Any]:
+        directory = await self._directory.fresh()
         people = [
             {
                 "person": person.id,
@@ -83,7 +73,7 @@ class Erasure:
         ]
         return {"people": people}
 
-    async def _erase(self, message: m.ErasePerson, actor: Actor) -> dict[str, Any]:
+    async def erase(self, message: m.ErasePerson, actor: Actor) -> dict[str, Any]:
         """Returns the outcome with the plan that was carried out, or if it is overtaken, with the present one."""
         directory, id = await self._directory.fresh(), message.person
         person = erasure.find(directory, id, "")

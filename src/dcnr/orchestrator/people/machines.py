@@ -24,7 +24,6 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.protocol import messages as m
 from dcnr.protocol.machine import StoreHint
-from dcnr.protocol.machine.flow import Flow
 
 _LENDING_VALID_S = 7 * 86400
 """Time for which a member's command admits her machine: enough to get to it, and to install DCNR there."""
@@ -33,13 +32,12 @@ _NAMES = "machine-names/"
 
 @dataclass(eq=False, repr=False)
 class Machines:
-    """The owners of a community's machines. ``confirmed`` authenticates a confirmed person by her key."""
+    """The owners of a community's machines."""
 
     effects: Effects
     community: Community
     admissions: Admissions
     directory: StoredLog[Directory]
-    confirmed: Callable[[str], Flow[Person]]
 
     # --- for the standing of machines -----------------------------------------------------------------------
 
@@ -125,28 +123,21 @@ class Machines:
             await self.exclude_lapsed()
         return joined
 
-    async def answer(self, message: m.MachineRequest, actor: Actor) -> m.Message:
-        match message:
-            case m.LendMachine():
-                person = await self.confirmed(message.key)
-                created = await self.admissions.create_single(message.join_key, _LENDING_VALID_S)
-                outcome = await self.directory.act(lambda directory: machines.lend(directory, person, created.invite))
-                return replace(created, **outcome)
-            case m.DecideMachine(machine=machine, own=own):
-                person, invite = await self.confirmed(message.key), await self._invite_of(machine)
-                outcome = await self._act(
-                    message, lambda state: machines.decide(state, person, machine, invite, own=own)
-                )
-                return replace(await self._own(person), **outcome)
-            case m.ListOwnMachines():
-                return await self._own(await self.confirmed(message.key))
-            case m.ProposeMachine(machine=machine, name=name):
-                await self._invite_of(machine)
-                check_change(await self.directory.fresh(), actor)
-                outcome = await self._act(message, lambda directory: machines.propose(directory, machine, name))
-                return replace(await self._all(), **outcome)
-            case m.ListMachines():
-                return await self._all()
+    async def lend(self, message: m.LendMachine, person: Person) -> m.Message:
+        created = await self.admissions.create_single(message.join_key, _LENDING_VALID_S)
+        outcome = await self.directory.act(lambda directory: machines.lend(directory, person, created.invite))
+        return replace(created, **outcome)
+
+    async def decide(self, message: m.DecideMachine, person: Person) -> m.MachineList:
+        machine, own, invite = message.machine, message.own, await self._invite_of(message.machine)
+        outcome = await self._act(message, lambda state: machines.decide(state, person, machine, invite, own=own))
+        return replace(await self.list_own(person), **outcome)
+
+    async def propose(self, message: m.ProposeMachine, actor: Actor) -> m.MachineList:
+        await self._invite_of(message.machine)
+        check_change(await self.directory.fresh(), actor)
+        outcome = await self._act(message, lambda state: machines.propose(state, message.machine, message.name))
+        return replace(await self.list_all(), **outcome)
 
     async def _act(
         self, message: m.DecideMachine | m.ProposeMachine, decide: Callable[[Directory], Entry | None]
@@ -162,14 +153,14 @@ class Machines:
             raise UnknownName(f"no machine of the community has the id {machine[:40]!r}: `dcnr nodes` shows the ids")
         return invite
 
-    async def _own(self, person: Person) -> m.MachineList:
+    async def list_own(self, person: Person) -> m.MachineList:
         peers = [PeerId(peer) for peer, one in self.directory.state.machines.items() if one.person == person.id]
         for invite in person.invites:
             peers += await self.admissions.joined_by(invite)
         infos = await self._described(peers)
         return m.MachineList(machines=tuple(one for one in infos if person.name in (one.owner, one.proposed_to)))
 
-    async def _all(self) -> m.MachineList:
+    async def list_all(self) -> m.MachineList:
         directory = await self.directory.fresh()
         infos = await self._described([*self.effects.nodes, *map(PeerId, directory.machines), *await self._certified()])
         copies = {copy.machine: copy.peer for copy in await self.admissions.copies()}

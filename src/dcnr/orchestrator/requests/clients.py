@@ -89,17 +89,7 @@ class Clients:
         self.release_requests = ReleaseRequests(
             effects, sessions, self.releases, serving.evaluate, models.is_served, rule, ledger
         )
-        self.people = People(
-            effects,
-            admissions,
-            ledger,
-            self.releases,
-            submissions,
-            rule,
-            sessions,
-            self.release_requests.promotion,
-        )
-        self.people.clean_up = Cleanup(
+        cleanup = Cleanup(
             effects=effects,
             sessions=sessions,
             leases=leases,
@@ -109,7 +99,11 @@ class Clients:
             submissions=submissions,
             as_owner=self._as_owner,
             delete_session=self._delete_session,
-        ).answer
+        )
+        promotion = self.release_requests.promotion
+        self.people = People(
+            effects, admissions, ledger, self.releases, submissions, rule, sessions, promotion, cleanup.answer
+        )
         effects.model_name = self.releases.model_of_session
         self.audiences = Audiences(effects, submissions, self.releases, sessions)
         effects.session_standing = self.audiences.of_session
