@@ -1,4 +1,4 @@
-"""Places a session on PNodes: finds a placement, appends it to the log, and sends tickets to its hosts. Every rollback goes through here."""
+"""Places a session on PNodes, also for every rollback: finds a placement, logs it, and sends tickets to its hosts."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import Any
 from dcnr.community.membership.roster import Node
 from dcnr.ids import Instance, LogIndex, PeerId, VNodeId
 from dcnr.orchestrator.community.rules import forbidden, trusts
+from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.orchestrator.placement.cost import units_of
 from dcnr.orchestrator.placement.numeric_classes import offered_classes
@@ -26,6 +27,33 @@ from dcnr.protocol.session import events
 from dcnr.protocol.session.log import Base, Kind, SessionState, Spot, placed
 
 
+class _Backoff:
+    """The wait after a PNode with ``room_bytes`` free has refused a ticket for lack of ``needed_bytes``; ``None`` = for
+    another reason. It ends at once if heartbeats show that enough memory has become free, and after ``short_s`` if they
+    show some more. Otherwise it takes ``recover_wait_s``, because nothing tells when a disk is cleared."""
+
+    def __init__(
+        self, effects: Effects, node: Node, room_bytes: int, needed_bytes: int | None, short_s: float, jitter: float
+    ) -> None:
+        self._effects, self._needed_bytes, self._short_s, self._jitter = effects, needed_bytes, short_s, jitter
+        self._refused_at, self._began_at = effects.now, effects.awake
+        self._free_bytes, self._min_free_bytes = node.memory_free_bytes, room_bytes
+        self.is_guess = False
+        """Whether the wait is ``short_s``: the freed memory may not suffice, or only seem to be free."""
+
+    def may_retry(self, node: Node) -> bool:
+        """Whether the wait is over, given the PNode's heartbeats since the previous call."""
+        before_bytes, self._free_bytes = self._free_bytes, node.memory_free_bytes
+        self._min_free_bytes = min(self._min_free_bytes, before_bytes)
+        wait_s, self.is_guess = self._effects.limits.recover_wait_s, False
+        if self._needed_bytes is not None and node.pulse.heard_at > self._refused_at:
+            if before_bytes < self._needed_bytes <= self._free_bytes:
+                return True
+            if self._free_bytes > self._min_free_bytes:
+                wait_s, self.is_guess = min(self._short_s, wait_s), True
+        return self._effects.reached(Instant(self._began_at + wait_s * self._jitter))
+
+
 class Placing:
     """Places a session, at its start and after every rollback or move."""
 
@@ -33,11 +61,11 @@ class Placing:
         self._session, self._planner = session, planner
         self.next_kind = Kind.ROLLBACK
         self.placed: events.Placed | None = None
-        """The ``Placed`` event of the session's newest placement, which is repeated for clients that begin to follow the session."""
+        """The event of the session's newest placement, which is repeated for clients that begin to follow it."""
         self.new_failures: list[tuple[int, str]] = []
-        """Failed computations, as (step, VNode), that are not in the session log yet. The next placement entry records them."""
+        """Failed computations, as (step, VNode), that the log's next placement entry has yet to record."""
         self.running_since = (session.effects.now, 0)
-        """The time at which the current placement began to run, and the newest done step then. The session's speed is measured from there."""
+        """When the current placement began to run, and the newest done step then. Speed is measured from there."""
         self.improve_at = session.effects.now
         """The earliest time at which a better placement is looked for."""
         self._refused: dict[PeerId, tuple[int, str]] = {}
@@ -45,9 +73,9 @@ class Placing:
         self._updating: set[PeerId] = set()
         """PNodes that refused to be an updater, because they are one for a session of another orchestrator."""
         self._waited_after = Instance(0)
-        """Instance of the placement that was current when clients last got a ``Waiting`` event. It keeps the event from being repeated."""
+        """Instance of the placement after which clients last got a ``Waiting`` event, which is not repeated."""
         self._backoff_s = 0.0
-        """Minimum seconds before a PNode that refused a ticket for lack of memory is tried again. It doubles until the session runs."""
+        """The wait before a PNode is tried whose freed memory may not suffice. It doubles until the session runs."""
 
     @cached_property
     def typical_unit_bytes(self) -> int:
@@ -61,7 +89,7 @@ class Placing:
         self._refused, self.new_failures = {}, []
 
     def known_failures(self) -> tuple[tuple[int, str], ...]:
-        """The session's failed computations, as (step, VNode), whether logged or not. Another failure at such a step can end the session."""
+        """The failed computations, as (step, VNode), logged or not. Another one at such a step can end the session."""
         return (*self._session.state.failures, *self.new_failures)
 
     def lost(self, peer: PeerId) -> None:
@@ -71,12 +99,12 @@ class Placing:
     # --- the placement --------------------------------------------------------------------------------------
 
     def roll_back(self) -> None:
-        """Roll the session back: place it again at its newest complete snapshot, from which the later steps are recomputed."""
+        """Place the session again at its newest complete snapshot, from which the later steps are recomputed."""
         session = self._session
         if self.next_kind is Kind.MOVE:
             self.next_kind = Kind.ROLLBACK
         if session.checkpoints.committing:
-            # All its objects are stored, so write Commit before Rollback. ``Owner.place_if_needed`` continues from there.
+            # All its objects are stored, so write Commit before Rollback. ``Owner.place_if_needed`` continues then.
             session.become(Phase.RECOVERING)
             session.interrupt()
             return
@@ -84,7 +112,7 @@ class Placing:
         self.place()
 
     def place(self) -> None:
-        """Find a placement, append ``Place`` or ``Rollback``, and hand out tickets. A newer call replaces older ones."""
+        """Find a placement, append ``Place`` or ``Rollback``, and hand out tickets. A new call replaces others."""
         session = self._session
         if session.phase not in ONGOING:
             return
@@ -128,19 +156,9 @@ class Placing:
             if isinstance(answer, str):
                 hopeless.append(problem)
                 if problem == widest:
-                    self._wait(
-                        why_it_waits(
-                            answer,
-                            session.effects,
-                            self._planner.ledger,
-                            session.id,
-                            self._refused,
-                            session.avoided,
-                            session.access.left_out(),
-                        )
-                    )
+                    self._wait(answer)
                     return None
-                continue  # Other PNodes may be used, or they have changed meanwhile, when nothing was waiting for them.
+                continue  # Other PNodes may be used, or they have changed while nothing was waiting for them.
             if not answer.data_parallel and self._has_updater_on_probation(problem):
                 hopeless.append(problem)  # In a pipeline, most PNodes would be idle.
                 continue
@@ -160,15 +178,16 @@ class Placing:
         return problem == self.problem() != wider and isinstance(place_updaters(wider), Placement)
 
     def _without(self, hopeless: list[Problem]) -> Problem:
-        """The next input for the placement search. It admits less suitable PNodes once the stricter inputs are among the ``hopeless``."""
+        """The next input for the placement search, with less suitable PNodes once stricter inputs are ``hopeless``."""
         problem = self.problem()
         if problem in hopeless:
             problem = self.problem(last_resort=True)
         # PNodes that cannot reach each other may do so later, and then the session continues.
         return problem if problem not in hopeless else self.problem(last_resort=True, together=True)
 
-    def _wait(self, reason: str) -> None:
-        session = self._session
+    def _wait(self, lacking: str) -> None:
+        session, ledger, left_out = self._session, self._planner.ledger, self._session.access.left_out()
+        reason = why_it_waits(lacking, session.effects, ledger, session.id, self._refused, session.avoided, left_out)
         if session.reason != reason or self._waited_after != session.state.instance:
             session.emit(events.Waiting(reason=reason))
         self._waited_after = session.state.instance
@@ -183,7 +202,7 @@ class Placing:
         session.hosting.release()
 
     def _free_bytes(self, peer: PeerId, node: Node) -> int:
-        """The memory that a PNode has for the session. If it is another one's turn there, the session only keeps what it runs in."""
+        """The memory that a PNode has for the session. In another one's turn, the session only keeps where it runs."""
         session, nodes = self._session, self._session.effects.nodes
         if peer in nodes.promised_to_others(session.id) and not (session.running and session.id in node.reserved):
             return 0
@@ -200,10 +219,10 @@ class Placing:
         return min(session.effects.nodes.free_bytes(node, session.id, session.model), room)
 
     def problem(self, *, last_resort: bool = False, together: bool = False) -> Problem:
-        """The current input for the placement search: model, recipe and candidate PNodes. ``last_resort``: including PNodes on probation.
-        ``together``: including both of a pair that could not reach each other."""
+        """The current input for the placement search: model, recipe and candidate PNodes. ``last_resort``: including
+        PNodes on probation. ``together``: including both of a pair that could not reach each other."""
         session = self._session
-        classes = [s.numeric_class for s in session.state.placement.values()]
+        classes = [spot.numeric_class for spot in session.state.placement.values()]
         problem = self._planner.problem(
             session.model,
             session.extended(),
@@ -220,14 +239,14 @@ class Placing:
             busy = {peer for peer, node in nodes.items() if node.updates not in (None, session.id)} | self._updating
             free = (
                 replace(
-                    c,
-                    contributing_class="" if c.peer in busy else c.contributing_class,
-                    portable_class="" if c.peer in busy else c.portable_class,
-                    member_bytes=() if c.peer in self._refused else c.member_bytes,
-                    operator=nodes[c.peer].operator,
-                    hostname=nodes[c.peer].capabilities.hostname,
+                    pnode,
+                    contributing_class="" if pnode.peer in busy else pnode.contributing_class,
+                    portable_class="" if pnode.peer in busy else pnode.portable_class,
+                    member_bytes=() if pnode.peer in self._refused else pnode.member_bytes,
+                    operator=nodes[pnode.peer].operator,
+                    hostname=nodes[pnode.peer].capabilities.hostname,
                 )
-                for c in problem.candidates
+                for pnode in problem.candidates
             )
             problem = replace(problem, candidates=tuple(free))
         if session.recipe.redundancy == 1:
@@ -241,7 +260,7 @@ class Placing:
             self.place()
 
     def readmit_later(self) -> None:
-        """Schedule the readmission of the PNodes that the session has excluded, after ``quarantine_first_s``. A waiting session retries its
+        """Readmit the PNodes that the session has excluded, after ``quarantine_first_s``. A waiting session retries its
         placement then, and also when PNodes that have contradicted each other may work together again."""
         session, limits = self._session, self._session.effects.limits
         excluded = frozenset(session.excluded)
@@ -256,7 +275,7 @@ class Placing:
         session.effects.after(limits.pair_memory_s, self.place_if_waiting, session.id)
 
     def leaving(self) -> list[PeerId]:
-        """The session's hosts that are connected but must hand over their VNodes, for example because they shut down or are quarantined."""
+        """The session's connected hosts that must hand over their VNodes, as in a shutdown or a quarantine."""
         nodes = ((peer, self._session.effects.nodes.usable(peer)) for peer in self._session.hosts())
         return sorted(peer for peer, node in nodes if node is not None and not node.available)
 
@@ -299,7 +318,7 @@ class Placing:
         chosen = await session.effects.flows.run(session.peer_snapshots.choose_base()) if base is None else base
 
         def body(index: LogIndex) -> dict[str, Any]:
-            spots = {v: spot[peer] for v, peer in answer.spots.items()}
+            spots = {vnode: spot[peer] for vnode, peer in answer.spots.items()}
             state = placed(session.state, index=index, placement=spots, window=answer.window, base=chosen)
             standbys = {host: spot[peer] for host, peer in answer.standbys.items()}
             state = replace(state, failures=failures, keepers=session.peer_snapshots.logged(chosen), standbys=standbys)
@@ -309,7 +328,7 @@ class Placing:
             return {"folded": state.to_json(), "why": answer.reasons}
 
         if session.state.last - session.state.epoch >= session.effects.limits.acquire_every:
-            # Do this only here, where tickets follow, because hosts ignore commands of another epoch than their tickets'.
+            # Only here, where tickets follow, because hosts ignore commands of another epoch than their tickets'.
             session.effects.flows.start(session.log.acquire())
         if self.next_kind is Kind.MOVE and chosen.step < session.done_step():
             self.next_kind = Kind.ROLLBACK  # A replay goes on, or the keepers of the newest state were lost.
@@ -319,12 +338,12 @@ class Placing:
             for peer, incarnation in session.participants().items()
         )
         if gone or (session.state.on_pnodes() and session.peer_snapshots.gone()):
-            self.place()  # A host or snapshot holder was lost while the entry was being written, before it counted as one.
+            self.place()  # A host or snapshot holder was lost during the write, before it counted as one.
         else:
             self._ticket()
 
     async def _write(self, body: Body, before: Mapping[VNodeId, Spot], answer: Placement) -> None:
-        """Append a placement's log entry and emit its events. This completes even if the placement is superseded meanwhile."""
+        """Append a placement's log entry and emit its events, even if the placement is superseded meanwhile."""
         session = self._session
         index = await session.log.written(self.next_kind, body)
         self.new_failures = []
@@ -351,7 +370,7 @@ class Placing:
             session.checkpoints.fell_back()
 
     def begin(self, base_step: int) -> None:
-        """Reset the session's step tracking, snapshots, strategies and reservations for the logged placement, whichever owner wrote it."""
+        """Reset step tracking, snapshots, strategies and reservations for the logged placement, whoever wrote it."""
         session = self._session
         session.ticketed = True
         session.checkpoints.begin(base_step)
@@ -365,7 +384,7 @@ class Placing:
         session.hosting.begin()
 
     def reserve(self) -> None:
-        """Reserve the memory that the logged placement needs on its PNodes, and on the auditors of its untrusted hosts."""
+        """Reserve the memory that the logged placement needs on its PNodes and on the auditors of untrusted hosts."""
         session = self._session
         needs = self.needs() | session.audits.trusted.needs(session.state)
         session.effects.nodes.reserve(session.id, needs, updates=session.strategy.exclusive)
@@ -391,11 +410,8 @@ class Placing:
             session.hosting.unticketed.discard(peer)
             self.start_if_ready()
             return
-        effects.emit(
-            "ticket_refused",
-            session.id,
-            {"peer": peer, "reason": answer.reason, "missing_bytes": answer.missing_bytes},
-        )
+        refusal = {"peer": peer, "reason": answer.reason, "missing_bytes": answer.missing_bytes}
+        effects.emit("ticket_refused", session.id, refusal)
         # After another refusal, nothing may be reserved there any more.
         needed = self.needs().get(peer, 0)
         room = max(0, needed - answer.missing_bytes)
@@ -404,45 +420,34 @@ class Placing:
             self._updating.add(peer)
         else:
             self._refused[peer] = (room, "") if answer.missing_bytes else (0, answer.reason)
-        for_memory = bool(answer.missing_bytes) or exclusive
-        effects.flows.start(self._retry(peer, room, needed, for_memory=for_memory))
+        effects.flows.start(self._retry(peer, room, needed if answer.missing_bytes or exclusive else None))
         self.place()
 
     def avoid(self, peer: PeerId, reason: str) -> None:
-        """Leave out of the next placements a host that cannot load its states, like a PNode that has refused its ticket."""
+        """Leave a host that cannot load its states out of the next placements, as if it had refused its ticket."""
         self._refused[peer] = 0, reason
-        self._session.effects.flows.start(self._retry(peer, 0, 0, for_memory=False))
+        self._session.effects.flows.start(self._retry(peer, 0, None))
 
-    async def _retry(self, peer: PeerId, room_bytes: int, needed_bytes: int, *, for_memory: bool) -> None:
-        """Use a PNode again that refused a ticket of ``needed_bytes`` when it had ``room_bytes`` free. ``for_memory``: do so as soon as
-        its heartbeats show that enough memory has become free, or after a backoff if they show some more. Otherwise it takes about
-        ``recover_wait_s``, because nothing tells when a disk is cleared."""
-        effects, limits = self._session.effects, self._session.effects.limits
+    async def _retry(self, peer: PeerId, room_bytes: int, needed_bytes: int | None) -> None:
+        """Use a PNode again that has refused a ticket, after a :class:`_Backoff`."""
+        effects, limits, node = self._session.effects, self._session.effects.limits, self._session.effects.nodes[peer]
         # Jitter keeps sessions of two orchestrators that blocked each other from colliding again.
-        jitter, node = 0.5 + effects.share(self._session.id), effects.nodes[peer]
-        until = Instant(effects.awake + limits.recover_wait_s * jitter)
-        backoff_s = max(self._backoff_s, limits.heartbeat_interval_s)
-        backed_off = Instant(effects.awake + backoff_s * jitter)
-        pause_s, least_bytes, refused_at = limits.heartbeat_interval_s * jitter, room_bytes, effects.now
-        while not effects.reached(until) and self._session.active:
-            before_bytes = node.memory_free_bytes
-            least_bytes = min(least_bytes, before_bytes)
+        jitter, short_s = 0.5 + effects.share(self._session.id), max(self._backoff_s, limits.heartbeat_interval_s)
+        backoff = _Backoff(effects, node, room_bytes, needed_bytes, short_s, jitter)
+        pause_s = limits.heartbeat_interval_s * jitter
+        while self._session.active:
             await effects.pause(pause_s)
             pause_s = limits.heartbeat_interval_s
-            if not for_memory or node.pulse.heard_at <= refused_at:
-                continue
-            if before_bytes < needed_bytes <= node.memory_free_bytes:
-                break
-            if node.memory_free_bytes > least_bytes and effects.reached(backed_off):
-                # Each attempt costs a log entry, so back off in case the memory does not suffice, or only seems to be free.
-                self._backoff_s = min(2 * backoff_s, limits.recover_wait_s)
+            if backoff.may_retry(node):
+                if backoff.is_guess:  # Each attempt costs a log entry.
+                    self._backoff_s = min(2 * short_s, limits.recover_wait_s)
                 break
         self._refused.pop(peer, None)
         self._updating.discard(peer)
         self.place_if_waiting()
 
     def start_if_ready(self) -> None:
-        """Begin to compute when all hosts have accepted their tickets, and all former ones have released the session."""
+        """Begin to compute when all hosts have accepted their tickets, and former ones have released the session."""
         session = self._session
         if not session.hosting.ready or not session.ticketed or session.phase not in (Phase.RECOVERING, Phase.STARTING):
             return
@@ -454,7 +459,7 @@ class Placing:
         session.advance()
 
     def started(self, done_step: int) -> None:
-        """Record that the placement has begun to run after ``done_step``, and schedule the first search for a better one."""
+        """Record that the placement has begun to run after ``done_step``, and schedule the search for a better one."""
         effects = self._session.effects
         self.running_since = (effects.now, done_step)
         self.improve_at = Instant(effects.now + effects.limits.rebalance_every_s)
@@ -463,14 +468,14 @@ class Placing:
 def _events(
     index: LogIndex, before: Mapping[VNodeId, Spot], state: SessionState, answer: Placement
 ) -> tuple[*tuple[events.VNodeMoved | events.ExactnessLost, ...], events.Placed]:
-    """The events that announce the placement at log ``index``: moved VNodes, a change of numeric class, and finally ``Placed``."""
+    """The events of the placement at log ``index``: moved VNodes, a change of numeric class, and finally ``Placed``."""
     changes: list[events.VNodeMoved | events.ExactnessLost] = [
-        events.VNodeMoved(vnode=v, source=before[v].peer, target=spot.peer, index=index, why=answer.why[v])
-        for v, spot in state.placement.items()
-        if v in before and before[v].peer != spot.peer
+        events.VNodeMoved(vnode=vnode, source=before[vnode].peer, target=spot.peer, index=index, why=answer.why[vnode])
+        for vnode, spot in state.placement.items()
+        if vnode in before and before[vnode].peer != spot.peer
     ]
-    old = sorted({s.numeric_class for s in before.values()})
-    new = sorted({s.numeric_class for s in state.placement.values()})
+    old = sorted({spot.numeric_class for spot in before.values()})
+    new = sorted({spot.numeric_class for spot in state.placement.values()})
     if (old and old != new) or (not old and len(new) > 1):
         changes.append(events.ExactnessLost(index=index, old=",".join(old), new=",".join(new)))
     return (
@@ -479,7 +484,7 @@ def _events(
             index=index,
             base_step=state.base.step,
             window=state.window,
-            vnodes={v: s.peer for v, s in state.placement.items()},
+            vnodes={vnode: spot.peer for vnode, spot in state.placement.items()},
             why=dict(answer.why.items()),
             numeric_class=",".join(new),
             twins={host: spot.peer for host, spot in state.standbys.items()},
