@@ -1,11 +1,15 @@
-"""A state that is restored from its rows equals the replay of its log."""
+"""A state that is restored from its rows equals the replay of its log.
 
-import hashlib
-import inspect
+``python -m tests.community.people.test_snapshots`` renews the stored logs and snapshots.
+"""
+
 import json
+import lzma
 import random
+import re
 from contextlib import suppress
 from dataclasses import MISSING, fields, is_dataclass, replace
+from pathlib import Path
 
 import pytest
 
@@ -23,17 +27,16 @@ from dcnr.community.people import (
 )
 from dcnr.community.people.actions import Overtaken
 from dcnr.community.people.directory import Directory, JoinLink, Person, key_sha256
-from dcnr.community.people.history import History
 from dcnr.community.people.log import SNAPSHOT_FORMAT
 from dcnr.community.people.submission import Submission
 from dcnr.community.people.submissions import Submissions, Version, authored
 from dcnr.community.people.trainings import Training
 from dcnr.community.people.votes import Ballot, Vote, Votes
-from dcnr.documents.content.editions import Details
 from dcnr.errors import DCNRError
 from dcnr.model.graph import json_bytes
 from tests.community.people.test_votes import release
 
+STORED = Path(__file__).with_name("snapshots.json.xz")
 NAMES = ("zoe", "ada", "bo", "cy")
 CACHES = {"_unsettled", "_cursors", "unread"}
 REBINDINGS = {"changes": [["a", "b"]], "references": {"passages": ["b"]}}, {"changes": [], "references": None}
@@ -142,8 +145,40 @@ def about_votes(state, rng):
     return state.close(0, "ada") if rng.random() < 0.04 else state.cast(0, ballot)
 
 
+DECISIONS = {Directory: about_people, Submissions: about_submissions, Votes: about_votes}
+SEEDS = (*range(11), 16, 17, 29, 115, 131)
+"""The later seeds reach rare effects, such as the erasure of a document's name."""
+
+
+def random_log(kind, seed):
+    """The entries of a log. Some have labels, some are of a later version, and some are damaged."""
+    rng, state, entries = random.Random(seed), kind(), []
+    for step in range(150):
+        with suppress(DCNRError):
+            decision = DECISIONS[kind](state, rng)
+            decided = decision if isinstance(decision, dict) else {"do": "of a later version"}
+            entry = json_bytes(labels.concealed(decided, "")[0] if step % 2 and labels.text_in(decided) else decided)
+            entries.append(entry[: -1 if step % 37 == 0 else None].decode())
+            state.take(entries[-1].encode())
+    return entries
+
+
+def snapshots_of(kind, entries):
+    """The rows after every tenth entry and the last one, as text, because the order of their keys counts too."""
+    state, snapshots = kind(), []
+    for entry in entries:
+        state.take(entry.encode())
+        if state.position % 10 == 0 or state.position == len(entries):
+            snapshots.append([json.dumps(row) for row in state.rows()])
+    return snapshots
+
+
+def actions(logs):
+    return {action for entries in logs for entry in entries for action in re.findall(r'"do":"([^"]+)"', entry)}
+
+
 def shape(value, seen):
-    """All that a state's behavior can depend on: values, their order, and which objects are the same. ``seen`` gets these objects."""
+    """All that a state's behavior can depend on: values, their order, and which objects (put in ``seen``) are one."""
     if is_dataclass(value):
         if id(value) in seen:
             return list(seen).index(id(value))
@@ -166,29 +201,19 @@ def restored(state):
 
 @pytest.mark.trial
 @pytest.mark.parametrize(
-    ("kind", "decide", "parts"),
-    [
-        (Directory, about_people, [Person, JoinLink]),
-        (Submissions, about_submissions, [Submission, Version]),
-        (Votes, about_votes, [Vote, Ballot, Training]),
-    ],
+    ("kind", "parts"),
+    [(Directory, [Person, JoinLink]), (Submissions, [Submission, Version]), (Votes, [Vote, Ballot, Training])],
 )
-def test_a_state_that_is_restored_at_any_time_equals_the_replay_in_every_field(kind, decide, parts):
+def test_a_state_that_is_restored_at_any_time_equals_the_replay_in_every_field(kind, parts):
     """If this fails for a new field, let ``rows`` yield it, and let the random log above change it."""
     untouched = {*vars(kind()), *((part, field.name) for part in parts for field in fields(part))} - CACHES
     untouched -= {"erased_at"} if kind is Votes else set()
-    for seed in range(10):
-        rng, replayed, resumed = random.Random(seed), kind(), kind()
-        for step in range(150):
-            with suppress(DCNRError):
-                decision = decide(replayed, rng)
-                decided = decision if isinstance(decision, dict) else {"do": "of a later version"}
-                entry = json_bytes(
-                    labels.concealed(decided, "")[0] if step % 2 and labels.text_in(decided) else decided
-                )
-                for state in (replayed, resumed):
-                    state.take(entry[: -1 if step % 37 == 0 else None])
-            if step % 10 == 9:
+    for seed in SEEDS:
+        replayed, resumed, entries = kind(), kind(), random_log(kind, seed)
+        for step, entry in enumerate(entries, 1):
+            for state in (replayed, resumed):
+                state.take(entry.encode())
+            if step % 5 == 0 or step == len(entries):
                 resumed, seen = restored(resumed), {}
                 assert shape(vars(resumed), {}) == shape(vars(replayed), seen), (seed, step)
                 untouched -= {name for name, empty in vars(kind()).items() if getattr(replayed, name) != empty}
@@ -201,34 +226,21 @@ def test_a_state_that_is_restored_at_any_time_equals_the_replay_in_every_field(k
 
 
 @pytest.mark.portable
-def test_the_snapshot_format_changes_with_the_effect_of_entries():
-    """A version that understands more entries must ignore older snapshots. If this fails, raise ``SNAPSHOT_FORMAT`` unless every log still
-    gives the same rows, and update the hash."""
-    functions = [getattr(kind, name) for kind in (Directory, Submissions, Votes) for name in ("_apply", "rows")]
-    functions += [getattr(Submissions, name) for name in ("_add", "_judge", "_become", "_frozen", "restore")]
-    functions += [Submissions._withdraw, Submissions._moderate, Submissions._settle, Submission.was_approved]
-    functions += [Submissions._change, Submissions._rebind, Submission.approvals_needed]
-    functions += [
-        Submissions._add_document,
-        Submissions._change_details,
-        Details.after,
-        Directory._add,
-        Directory._remove,
-        Directory._record,
-        Directory._advance_erasure,
-        Submissions._erase,
-        Submissions._reject_as_private,
-        Submissions._take_out,
-        Submissions._move,
-        Submissions._expire,
-        History,
-        Person.to_entry,
-    ]
-    source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle, trainings.apply)))
-    names = [
-        field.name
-        for part in (Person, JoinLink, Submission, Details, Version, Vote, Ballot, Training)
-        for field in fields(part)
-    ]
-    digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (14, "f25544f9d85c")
+@pytest.mark.parametrize("kind", DECISIONS)
+def test_the_snapshot_format_changes_with_the_effect_of_entries(kind):
+    """A version whose entries have other effects, or that understands more of them, must ignore older snapshots. If
+    this fails, raise ``SNAPSHOT_FORMAT``, and renew the stored file."""
+    content = json.loads(lzma.decompress(STORED.read_bytes()))
+    logs = content[kind.folder]
+    assert content["format"] == SNAPSHOT_FORMAT
+    for log in logs:
+        assert snapshots_of(kind, log["entries"]) == log["snapshots"]
+    assert actions(random_log(kind, seed) for seed in SEEDS) <= actions(log["entries"] for log in logs)
+
+
+if __name__ == "__main__":
+    renewed = {"format": SNAPSHOT_FORMAT}
+    for kind in DECISIONS:
+        logs = (random_log(kind, seed) for seed in SEEDS)
+        renewed[kind.folder] = [{"entries": entries, "snapshots": snapshots_of(kind, entries)} for entries in logs]
+    STORED.write_bytes(lzma.compress(json.dumps(renewed).encode()))
