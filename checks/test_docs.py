@@ -152,7 +152,7 @@ def test_the_check_sees_what_does_not_exist() -> None:
     assert list(complaints(["dcnr", "config", "show", "train", "--stepz", "3"])) == ["train has no --stepz"]
     assert list(complaints(["dcnr", "nodes", "--network", "there:1"])) == []
     assert list(complaints(["dcnr", "nodes", "--json", "drian"])) == ["nodes has no command drian"]
-    assert list(complaints(["dcnr", "network", "template", "gpt", ">", "--file"])) == []
+    assert list(complaints(["dcnr", "model", "template", "gpt", ">", "--file"])) == []
 
 
 def test_the_reference_of_commands_is_current() -> None:

@@ -23,7 +23,7 @@ network = "127.0.0.1:9"
 lr = 0.01
 batch-size = 16
 betas = [0.8, 0.9]
-mode = "eventual"
+exact = "strict"
 
 [up]
 pnodes = 5
@@ -67,16 +67,16 @@ def test_each_layer_beats_the_one_below(file: Path) -> None:
 
 def test_the_commands_themselves_see_the_layers(file: Path) -> None:
     train = ["train", "n", "--data", "d", "--steps", "1"]
-    assert "--mode eventual is not supported in this version" in dcnr(*train, "--config", file).stderr
-    assert "--mode eventual is not supported in this version" in dcnr("--config", file, *train).stderr
-    assert "--mode eventual is not supported in this version" in dcnr(*train, DCNR_CONFIG=str(file)).stderr
-    assert "127.0.0.1:9" in dcnr(*train, "--config", file, DCNR_TRAIN_MODE="exact").stderr
-    assert "127.0.0.1:1" in dcnr(*train, "--config", file, "--mode", "exact", "--network", "127.0.0.1:1").stderr
+    assert "--exact strict is not supported in this version" in dcnr(*train, "--config", file).stderr
+    assert "--exact strict is not supported in this version" in dcnr("--config", file, *train).stderr
+    assert "--exact strict is not supported in this version" in dcnr(*train, DCNR_CONFIG=str(file)).stderr
+    assert "127.0.0.1:9" in dcnr(*train, "--config", file, DCNR_TRAIN_EXACT="best").stderr
+    assert "127.0.0.1:1" in dcnr(*train, "--config", file, "--exact", "best", "--network", "127.0.0.1:1").stderr
 
 
 def test_a_key_above_all_tables_is_for_every_command_that_has_the_option(file: Path) -> None:
     everything = shown("--config", file)
-    for command in ("nodes", "train", "network create", "session verify"):
+    for command in ("nodes", "train", "model create", "session verify"):
         assert everything[f"dcnr {command} --network"] == ("127.0.0.1:9", f"file {file}:1")
     assert everything["dcnr session verify --from"] == (3, f"file {file}:13")
     assert everything["dcnr --config"] == (str(file), "flag")
@@ -95,20 +95,9 @@ def test_the_commands_own_variable_beats_the_one_of_all_commands(file: Path) -> 
     assert "127.0.0.1:3" in dcnr("train", "n", "--data", "d", "--steps", "1", **both).stderr
 
 
-def test_a_command_with_two_names_reads_what_is_for_either(file: Path) -> None:
-    option = "template --vocab"
-    for table, variable in (("model", "DCNR_NETWORK_TEMPLATE_VOCAB"), ("network", "DCNR_MODEL_TEMPLATE_VOCAB")):
-        file.write_text(f"[{table}.template]\nvocab = 77\n")
-        for name in ("model", "network"):
-            assert shown(name, "--config", file)[f"dcnr {name} {option}"] == (77, f"file {file}:2")
-            assert shown(name, **{variable: "88"})[f"dcnr {name} {option}"] == (88, f"variable {variable}")
-            template = dcnr(name, "template", "gpt", "--dim", "8", "--heads", "2", "--config", file)
-            assert "vocab_size: 77" in template.stdout
-    assert "dcnr network template" not in dcnr("config", "show").stdout
-    for key in ("any-model", "any-network"):
-        file.write_text(f"[charter.propose]\n{key} = true\n")
-        value, source = shown("charter", "propose", "--config", file)["dcnr charter propose --any-model"]
-        assert (value, source) == (True, f"file {file}:2")
+def test_a_variable_of_the_command_network_is_reported_with_that_of_model() -> None:
+    warning = "found DCNR_NETWORK_TEMPLATE_VOCAB, expected DCNR_MODEL_TEMPLATE_VOCAB"
+    assert warning in dcnr("model", "template", "gpt", DCNR_NETWORK_TEMPLATE_VOCAB="88").stderr
 
 
 def test_an_option_that_can_be_repeated_takes_a_list_or_one_value(file: Path) -> None:
@@ -133,7 +122,7 @@ def test_every_option_of_every_command_is_shown(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.delenv("DCNR_UP_LOW_PRIORITY")
     everything = shown()
     assert len(everything) > 80
-    assert {"dcnr --debug", "dcnr pnode --memory", "dcnr network template --preset"} <= set(everything)
+    assert {"dcnr --debug", "dcnr pnode --memory", "dcnr model template --preset"} <= set(everything)
     assert {source for _, source in everything.values()} == {"default"}
     assert re.search(r"^dcnr train +--clip-norm +1.0 +default *$", dcnr("config", "show").stdout, re.MULTILINE)
 
@@ -153,14 +142,8 @@ def test_every_option_of_every_command_is_shown(monkeypatch: pytest.MonkeyPatch)
         ("[up.home]\na = 1", "found a table, expected a value"),
         ("\nconfig = 'b.toml'", "line 2: config: found 'b.toml', expected a table, [config]"),
         ("[[train]]\nlr = 3", "line 1: train: found [{'lr': 3}], expected a table, [train]"),
-        (
-            "[network.template]\ndim = 8\n[model.template]\ndim = 16",
-            "line 4: model.template.dim: found the option of network.template.dim",
-        ),
-        (
-            "[charter.propose]\nadd-network = 'a'\nadd-model = 'b'",
-            "line 3: charter.propose.add-model: found the option of",
-        ),
+        ("[network.template]\ndim = 8", "found a table of `network`, which is no command: name it `model`"),
+        ("[train]\nbatch-size = 8\nbatch_size = 4", "line 3: train.batch_size: found the option of train.batch-size"),
         ("[up\n", "cannot be read: Expected ']'"),
     ],
 )

@@ -75,7 +75,7 @@ def test_a_token_is_a_position() -> None:
 
 def test_rewrites_show_the_network_as_it_is_trained() -> None:
     file = str(EXAMPLES / "published-small.yaml")
-    written, run = told("model", "analyze", file), told("network", "analyze", file, "--rewrites")
+    written, run = told("model", "analyze", file), told("model", "analyze", file, "--rewrites")
     assert written["rewrites"] == []
     assert run["rewrites"] == ["attention_heads", "tied_head"]
     assert run["parameters"] == written["parameters"] == 27_176_448

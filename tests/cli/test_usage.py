@@ -16,7 +16,6 @@ from typer.testing import CliRunner, Result
 from dcnr.cli.layers import options
 from dcnr.cli.main import app
 from dcnr.cli.other_names import OTHER_NAMES
-from dcnr.cli.train import BUILT
 
 
 def dcnr(*arguments: str, env: dict[str, str] | None = None) -> Result:
@@ -47,7 +46,7 @@ def test_help_loads_only_what_it_shows() -> None:
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
-    for word in ("demo", "up", "orchestrator", "pnode", "network", "data", "train", "session", "generate", "doctor"):
+    for word in ("demo", "up", "orchestrator", "pnode", "model", "data", "train", "session", "generate", "doctor"):
         assert word in done.stdout
 
 
@@ -57,8 +56,6 @@ def test_help_is_short() -> None:
     train = dcnr("train", "--help").stdout
     assert len(train.splitlines()) < 120
     assert "--lr" in train
-    for option in BUILT.keys() - {"--exact"}:
-        assert f"{option} " not in train, "it has one value, which is the default"
 
 
 @pytest.mark.parametrize(
@@ -120,18 +117,10 @@ def test_a_number_that_no_message_can_carry_is_refused_at_once(arguments: list[s
     assert arguments[-1] in result.stderr
 
 
-@pytest.mark.parametrize(
-    ("option", "value"),
-    [
-        ("--mode", "eventual"),
-        ("--exact", "strict"),
-        ("--replicas", "2"),
-    ],
-)
-def test_an_option_of_a_later_version_says_so(option: str, value: str) -> None:
-    result = dcnr("train", "net", "--data", "d", "--steps", "1", option, value)
+def test_a_value_of_a_later_version_says_so() -> None:
+    result = dcnr("train", "net", "--data", "d", "--steps", "1", "--exact", "strict")
     assert result.exit_code == 2
-    assert result.stderr == f"error: {option} {value} is not supported in this version\n"
+    assert result.stderr == "error: --exact strict is not supported in this version\n"
 
 
 @pytest.mark.parametrize(
@@ -161,12 +150,10 @@ def test_an_unknown_strategy_is_refused() -> None:
 @pytest.mark.parametrize(
     "options",
     [
-        ["--mode", "exact"],
         ["--exact", "best"],
         ["--delay", "0"],
         ["--delay", "1", "--gradient-bits", "8"],
         ["--delay", "1", "--parallel", "data"],
-        ["--replicas", "1"],
         ["--clip-scope", "network"],
         ["--clip-scope", "vnode"],
         ["--schedule", "linear"],
@@ -193,7 +180,10 @@ def test_contract_defaults_and_built_values_pass(options: list[str]) -> None:
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["train", "net", "--data", "d", "--steps", "1", "--mode", "magic"], "--mode must be exact, found 'magic'"),
+        (
+            ["train", "net", "--data", "d", "--steps", "1", "--exact", "magic"],
+            "--exact must be best, portable or mixed, found 'magic'",
+        ),
         (
             ["train", "net", "--data", "d", "--steps", "1", "--precision", "half"],
             "--precision must be one of float32, float64, bf16, found 'half'",
@@ -259,7 +249,6 @@ def test_contract_defaults_and_built_values_pass(options: list[str]) -> None:
             "--pnode-ports 7001-7002 is too small: 3 PNodes need 3 ports",
         ),
         (["up", "--pnodes", "2", "--pnode-ports", "65535"], "--pnode-ports 65535 is too small: 2 PNodes need 2 ports"),
-        (["orchestrator", "--bootstrap", "a:1"], "not supported in this version"),
         (["model", "create", "missing.yaml"], "model file not found: missing.yaml"),
         (["model", "template", "llama", "--preset", "demo"], "unknown preset 'demo' of 'llama': expected none"),
         (["model", "template", "gpt", "--preset", "huge"], "unknown preset"),
@@ -350,10 +339,10 @@ def test_every_option_that_is_suggested_exists() -> None:
 
 def test_an_option_comes_from_its_variable_and_a_flag_beats_it() -> None:
     assert (
-        "eventual is not supported in this version"
-        in dcnr("train", "n", "--data", "d", "--steps", "1", env={"DCNR_TRAIN_MODE": "eventual"}).stderr
+        "strict is not supported in this version"
+        in dcnr("train", "n", "--data", "d", "--steps", "1", env={"DCNR_TRAIN_EXACT": "strict"}).stderr
     )
-    flag = dcnr("train", "n", "--data", "d", "--steps", "1", "--mode", "exact", env={"DCNR_TRAIN_MODE": "eventual"})
+    flag = dcnr("train", "n", "--data", "d", "--steps", "1", "--exact", "best", env={"DCNR_TRAIN_EXACT": "strict"})
     assert "dcnr up" in flag.stderr
 
 

@@ -41,7 +41,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A folder with a network file and a text."""
     folder = tmp_path_factory.mktemp("files")
     sizes = ["--layers", "2", "--dim", "16", "--heads", "2", "--vocab", "300", "--context", "8"]
-    made = CliRunner().invoke(app, ["network", "template", "gpt", *sizes])
+    made = CliRunner().invoke(app, ["model", "template", "gpt", *sizes])
     (folder / "small.yaml").write_text(made.stdout)
     (folder / "book.txt").write_text("".join(f"{n} green bottles hanging on the wall\n" for n in range(400)))
     return folder
@@ -88,9 +88,9 @@ def test_training_follows_the_session_to_its_end(trained: list[dict[str, Any]]) 
 
 def test_the_network_tells_what_it_has(dcnr: Any, trained: list[dict[str, Any]]) -> None:
     session = trained[0]["session"]
-    (network,) = lines(dcnr("network", "list", "--json"))
+    (network,) = lines(dcnr("model", "list", "--json"))
     assert network["name"] == "gpt"
-    assert json.loads(dcnr("network", "show", "gpt", "--json").stdout)["name"] == "gpt"
+    assert json.loads(dcnr("model", "show", "gpt", "--json").stdout)["name"] == "gpt"
     (dataset,) = lines(dcnr("data", "list", "--json"))
     assert (dataset["name"], dataset["tokenizer"]) == ("book", "bpe:300")
     assert lines(dcnr("data", "show", dataset["dataset"][:10], "--json")) == [dataset]
@@ -105,7 +105,7 @@ def test_the_network_tells_what_it_has(dcnr: Any, trained: list[dict[str, Any]])
     assert status["pnodes"] == 2
     kinds = {event["kind"] for event in lines(dcnr("events", "--json"))}
     assert {"placed", "finished"} <= kinds
-    for tables in (["network", "list"], ["network", "show", "gpt"], ["data", "list"], ["session", "list"], ["nodes"]):
+    for tables in (["model", "list"], ["model", "show", "gpt"], ["data", "list"], ["session", "list"], ["nodes"]):
         assert dcnr(*tables).exit_code == 0
     assert re.search(r"^up for +(\d+ min )?\d+ s$", dcnr("status").stdout, re.MULTILINE)
     assert re.search(r"^memory +\d+\.\d MiB$", dcnr("status").stdout, re.MULTILINE)
@@ -322,7 +322,7 @@ def test_an_unknown_name_is_wrong_usage(dcnr: Any, trained: list[dict[str, Any]]
         ["train", "gpt", "--data", "zz", "--steps", "1"],
         ["data", "show", "zz"],
         ["data", "delete", "zz"],
-        ["network", "show", "zz"],
+        ["model", "show", "zz"],
     ):
         result = dcnr(*arguments)
         assert result.exit_code == 2, arguments

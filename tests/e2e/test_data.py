@@ -130,7 +130,7 @@ def test_a_column_that_a_file_names_is_read_or_refused(run: Any, client: Client,
     ):
         name, right = list(columns.items())[-1]
         file = tmp_path / f"{template}.yaml"
-        file.write_text(run("network", "template", template, *sizes[template]).stdout)
+        file.write_text(run("model", "template", template, *sizes[template]).stdout)
         training = ["train", file, "--data", tmp_path / data, "--steps", 3, "--batch-size", 8, "--microbatches", 8]
         refused = run(*training)
         assert refused.exit_code == 1

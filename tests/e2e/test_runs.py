@@ -32,7 +32,7 @@ def local(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
 def dcnr(local: LocalNetwork, tmp_path_factory: pytest.TempPathFactory) -> Any:
     """Calls a command. ``{files}`` in its arguments is a folder with a network and data."""
     folder = tmp_path_factory.mktemp("files")
-    made = CliRunner().invoke(app, ["network", "template", "mlp", "--inputs", "4", "--dim", "8"])
+    made = CliRunner().invoke(app, ["model", "template", "mlp", "--inputs", "4", "--dim", "8"])
     (folder / "mlp.yaml").write_text(made.stdout)
     x = np.random.default_rng(0).normal(size=(ROWS, 4)).astype("float32")
     np.savez(folder / "sums.npz", x=x, y=x.sum(1, keepdims=True))

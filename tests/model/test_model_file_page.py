@@ -104,7 +104,7 @@ def test_all_types_of_metrics_are_described() -> None:
 def test_the_example_gives_the_output(tmp_path: Path) -> None:
     file = tmp_path / "houses.yaml"
     file.write_text(EXAMPLE)
-    assert CliRunner().invoke(app, ["network", "analyze", str(file)]).stdout == OUTPUT
+    assert CliRunner().invoke(app, ["model", "analyze", str(file)]).stdout == OUTPUT
 
 
 def test_the_example_without_a_slot_gives_the_message(tmp_path: Path) -> None:

@@ -143,11 +143,11 @@ def test_the_package_of_the_document_does_what_the_document_says(prelu: Path) ->
     checked = run(f"import sys; sys.argv[1:] = [{file!r}]\n{(EXAMPLE / 'check.py').read_text()}\n{TRAINED}", prelu)
     assert (checked.returncode, checked.stdout) == (0, "prelu is right\n"), checked.stderr
     command = "import sys; from dcnr.cli.main import main; sys.argv[1:] = {}; main()"
-    shown = run(command.format(["network", "types", "prelu"]), prelu)
+    shown = run(command.format(["model", "types", "prelu"]), prelu)
     assert shown.returncode == 0, shown.stderr
     for part in ("dcnr-prelu 1.0", "weight [4]", "inferred in Python  dim"):
         assert part in shown.stdout
-    without = CliRunner().invoke(app, ["network", "analyze", file])
+    without = CliRunner().invoke(app, ["model", "analyze", file])
     assert without.exit_code == 1
     assert "line 6, column 21: VNode 'rectifier': unknown type: found 'prelu'" in without.output
 

@@ -97,12 +97,7 @@ def new(
     ] = None,
     only_model: Annotated[
         Keys,
-        typer.Option(
-            "--only-model",
-            "--only-network",
-            metavar="ID",
-            help="Allow only this model to run. Default: all that producers create.",
-        ),
+        typer.Option(metavar="ID", help="Allow only this model to run. Default: all that producers create."),
     ] = None,
     only_dataset: Annotated[
         Keys, typer.Option(metavar="ID", help="Allow only this dataset. Default: all that producers add.")
@@ -184,16 +179,10 @@ def propose(
     ] = None,
     add_model: Annotated[
         Keys,
-        typer.Option(
-            "--add-model", "--add-network", metavar="ID", help="Allow a model. The first one excludes all others."
-        ),
+        typer.Option(metavar="ID", help="Allow a model. The first one excludes all others."),
     ] = None,
-    remove_model: Annotated[
-        Keys, typer.Option("--remove-model", "--remove-network", metavar="ID", help="Remove a model.")
-    ] = None,
-    any_model: Annotated[
-        bool, typer.Option("--any-model", "--any-network", help="Allow all models that producers create.")
-    ] = False,
+    remove_model: Annotated[Keys, typer.Option(metavar="ID", help="Remove a model.")] = None,
+    any_model: Annotated[bool, typer.Option("--any-model", help="Allow all models that producers create.")] = False,
     add_dataset: Annotated[
         Keys, typer.Option(metavar="ID", help="Allow a dataset. The first one excludes all others.")
     ] = None,

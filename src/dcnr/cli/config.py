@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from dcnr.cli.layers import FIRST_NAMES, Contexts, FileLayer, Option, also, nearest_name
+from dcnr.cli.layers import Contexts, FileLayer, Option, nearest_name
 from dcnr.cli.options import JsonOption
 from dcnr.cli.show.output import print_json, print_table
 from dcnr.errors import UsageError
@@ -46,10 +46,8 @@ def show(
     if rest and getattr(node, "commands", None):
         raise UsageError(f"options belong to one command: name it before {' '.join(rest)!r}")
     rows = []
-    # A table for people names each command once.
-    repeated = () if path or json else FIRST_NAMES.values()
     for option in contexts.options:
-        if option.path[: len(path)] != path or (option.path and option.path[0] in repeated):
+        if option.path[: len(path)] != path:
             continue
         parent = contexts.of(option.path)
         flags: Mapping[str, Any] = {}
@@ -85,7 +83,7 @@ def _row(option: Option, context: Any, flags: Mapping[str, Any], layer: FileLaye
         case "DEFAULT_MAP":
             assert layer is not None
             spellings = [spelled for key in option.keys for spelled in (key, key.replace("_", "-"))]
-            paths = ((*table, key) for table in (option.path, also(option.path), ()) for key in spellings)
+            paths = ((*table, key) for table in (option.path, ()) for key in spellings)
             line = next((layer.lines[path] for path in paths if path in layer.lines), None)
             where = f"file {layer.path}" + (f":{line}" if line else "")
         case _:

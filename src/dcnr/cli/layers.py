@@ -40,8 +40,6 @@ OTHERS = (
     "DCNR_TORCH",
 )
 """``DCNR_`` variables that are not options: processes pass most of them to their children, and ``make`` reads the last."""
-FIRST_NAMES = {"model": "network"}
-"""Original names of renamed command groups, which still work as commands, in config files and in variables."""
 ANYWHERE = ("--config", "--debug", "--verbose")
 """Global options that are also accepted after the command's name, where people look for them."""
 _ONLY_IN_OWN_TABLE = {("serve", "listen"), ("init", "store")}
@@ -172,17 +170,14 @@ def _walk_options(root: Command) -> Iterator[Option]:
                 continue
             given = parameter.envvar
             keys = tuple(map(_key, flags))
-            words = ((*way, name) for way in (path, also(path)) for name in (parameter.name, *keys[1:]))
-            named = ["_".join((PREFIX, *each)).upper().replace("-", "_") for each in words]
+            named = [_variable(*path, name) for name in (parameter.name, *keys[1:])]
             named += [given] if isinstance(given, str) else given or ()
             yield Option(path=path, keys=keys, variables=tuple(dict.fromkeys(named)), parameter=parameter)
         stack += [((*path, name), child) for name, child in reversed(getattr(node, "commands", {}).items())]
 
 
-def also(path: tuple[str, ...]) -> tuple[str, ...]:
-    """Returns the path of the same command under its alias in :data:`FIRST_NAMES`, or ``path`` if it has none."""
-    names = FIRST_NAMES | {first: name for name, first in FIRST_NAMES.items()}
-    return (names.get(path[0], path[0]), *path[1:]) if path else ()
+def _variable(*words: str) -> str:
+    return "_".join((PREFIX, *words)).upper().replace("-", "_")
 
 
 def _key(flag: str) -> str:
@@ -237,10 +232,7 @@ def read(path: Path, contexts: Contexts) -> FileLayer:
         raise ConfigError(f"config file {path} cannot be read: {error.strerror}") from error
     except (InvalidData, tomllib.TOMLDecodeError) as error:
         raise ConfigError(f"config file {path} cannot be read: {error}") from error
-    # A command and its alias share one table.
-    shared: dict[str, Any] = {name: {} for name in FIRST_NAMES}
-    shared |= {first: shared[name] for name, first in FIRST_NAMES.items()}
-    layer = FileLayer(path=path, defaults=shared, lines=_lines(text))
+    layer = FileLayer(path=path, lines=_lines(text))
     problems: list[str] = []
     _fill(layer, contexts, problems, document, ())
     if problems:
@@ -267,6 +259,9 @@ def _fill(
         matching = [o for o in matching if o.path or key not in below]
         where = ".".join((*path, key))
         at = f"{layer.path}, line {layer.lines[(*path, key)]}" if (*path, key) in layer.lines else str(layer.path)
+        if where == "network" and isinstance(value, dict):
+            problems.append(f"{at}: found a table of `network`, which is no command: name it `model`")
+            continue
         if not matching and key in below:
             problems.append(f"{at}: {where}: found {value!r}, expected a table, [{where}]")
             continue
@@ -290,7 +285,7 @@ def _fill(
                 into = into.setdefault(word, {})
             name = option.parameter.name
             taken = layer.taken if path else layer.taken_above
-            if (first := taken.setdefault((*min(option.path, also(option.path)), name), where)) != where:
+            if (first := taken.setdefault((*option.path, name), where)) != where:
                 problems.append(f"{at}: {where}: found the option of {first} by its other name, expected one of them")
                 break
             # What stands in the command's own table beats what stands above all tables.
@@ -348,7 +343,7 @@ def unknown_variables(root: Command, environment: Mapping[str, str]) -> list[str
     endings = sorted(name.removeprefix(PREFIX) for name in known)
     complaints = []
     for name in sorted(set(ours) - known):
-        closest = nearest_name(name.removeprefix(PREFIX), endings, "none")
+        closest = nearest_name(name.replace("DCNR_NETWORK_", "DCNR_MODEL_").removeprefix(PREFIX), endings, "none")
         expected = closest if closest == "none" else PREFIX + closest.strip("'")
         complaints.append(f"unknown variable: found {name}, expected {expected}")
     return complaints

@@ -226,7 +226,6 @@ for _heading, _commands in COMMANDS.items():
         else:
             app.command(_name, rich_help_panel=_heading)(_command)
 _report_errors(app)
-app.add_typer(model.app, name=layers.FIRST_NAMES["model"], hidden=True)
 
 
 @cache

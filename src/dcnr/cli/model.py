@@ -1,4 +1,4 @@
-"""``dcnr model``: model files, registered models and releases. ``dcnr network`` is an alias, its original name."""
+"""``dcnr model``: model files, registered models and releases."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ from dcnr.cli.options import (
     UpnpOption,
 )
 from dcnr.cli.show.standbys import advise_founder
-from dcnr.errors import NotInThisVersion, UsageError
+from dcnr.errors import UsageError
 from dcnr.runtime.home.addresses import is_local, parse_hosts, parse_listen
 from dcnr.runtime.process.state import state_folder
 
@@ -35,7 +35,6 @@ from dcnr.runtime.process.state import state_folder
 )
 def orchestrator(
     listen: Annotated[str, typer.Option(metavar="ADDR", help="Address to listen on, as HOST:PORT.")] = ORCHESTRATOR,
-    bootstrap: Annotated[str | None, typer.Option(hidden=True, help="Not supported in this version.")] = None,
     store: StoreOption = None,
     mirror: MirrorOption = None,
     home: Annotated[
@@ -70,10 +69,6 @@ def orchestrator(
     """
     from dcnr.orchestrator.process.main import run_orchestrator
 
-    if bootstrap:
-        raise NotInThisVersion(
-            "--bootstrap of an orchestrator is not supported in this version: orchestrators with the same --store find each other there"
-        )
     home = home or state_folder() / "orchestrator"
 
     def ready(address: str) -> None:

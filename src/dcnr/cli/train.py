@@ -33,25 +33,10 @@ from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.model.lora import LoRA, implied_lora
 from dcnr.model.recipe.options import DATA, EVALUATION, FINE_TUNING, LENGTH, MODEL, OPTIMIZER, PARALLELISM
-from dcnr.model.recipe.recipe import EXACT, SCHEDULES, Schedule
+from dcnr.model.recipe.recipe import SCHEDULES, Schedule
 from dcnr.runtime.home.addresses import parse_names
 
-BUILT = {"--mode": ("exact",), "--exact": EXACT, "--replicas": ("1",)}
-"""For each option of ``dcnr train`` that has values reserved for later versions, the values that work now."""
-NAMED = {"--mode": ("exact", "eventual"), "--exact": ("strict", *EXACT)}
-"""All known values of ``--mode`` and ``--exact``, reserved ones included, to tell "not supported yet" from a typo."""
 NO_LENGTH = "give --steps N or --epochs N"
-
-
-def refuse_unbuilt(option: str, value: object) -> None:
-    """Raises :class:`NotInThisVersion` if an option's value is reserved for a later version, and :class:`UsageError` if it is unknown."""
-    if value is None or str(value) in BUILT[option]:
-        return
-    if option in NAMED and str(value) not in NAMED[option]:
-        *others, last = BUILT[option]
-        expected = f"{', '.join(others)} or {last}" if others else last
-        raise UsageError(f"{option} must be {expected}, found {str(value)!r}")
-    raise NotInThisVersion(f"{option} {value} is not supported in this version")
 
 
 def refuse_idle(options: TrainOptions) -> None:
@@ -122,19 +107,6 @@ def train(
             help="A path, glob or URL; a dataset's name or handle; or community: the approved examples.",
         ),
     ],
-    mode: Annotated[
-        str,
-        typer.Option(
-            hidden=True,
-            help="exact, the only mode of this version: lost steps are computed again, so failures change no weight.",
-        ),
-    ] = "exact",
-    replicas: Annotated[
-        int,
-        typer.Option(
-            hidden=True, help="Number of PNodes that train each VNode at the same time; this version has only 1."
-        ),
-    ] = 1,
     *,
     lora: LoraFlags,
     optimizer: OptimizerOption = "adamw",
@@ -191,8 +163,8 @@ def train(
     from dcnr.protocol.session.record import check_name
 
     steps = options["steps"]
-    for option, value in {"--mode": mode, "--exact": options["exact"], "--replicas": replicas}.items():
-        refuse_unbuilt(option, value)
+    if options["exact"] == "strict":
+        raise NotInThisVersion("--exact strict is not supported in this version")
     _refuse_conflicts(options["precision"], data, log_dir, detach=detach, vote=vote)
     columns = parse_columns(column or ())
     if steps is not None and options["epochs"] is not None:
