@@ -19,7 +19,7 @@ from dcnr.model.lora import LoRA, check_continued, implied_lora
 from dcnr.model.recipe.defaults import DataSize
 from dcnr.model.recipe.fit import fitted
 from dcnr.model.recipe.hyperparameters import Hyperparameters
-from dcnr.model.recipe.recipe import FEATURES, HOME_LINKS, Recipe
+from dcnr.model.recipe.recipe import FEATURES, Recipe
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S
 from dcnr.protocol.session.record import InitialCheckpoint
 from tests.cli.test_nodes import node
@@ -42,16 +42,16 @@ def test_one_option_chooses_the_four_numbers_and_is_stored_as_them():
     assert (recipe.delay, recipe.weight_prediction, recipe.gradient_bits, recipe.delta_bits) == (1, True, 6, 4)
     assert (recipe.lora.rank, recipe.lora.alpha) == (2, 16)
     assert Recipe.from_json(recipe.to_json()) == recipe
-    assert HOME_LINKS in recipe.needs()
-    assert HOME_LINKS in Recipe(steps=1, gradient_bits=6).needs()
+    assert recipe.needs_home_links
+    assert Recipe(steps=1, gradient_bits=6).needs_home_links
     assert (recipe_of().gradient_bits, recipe_of(exact="mixed").gradient_bits) == (7, 8)
 
 
-def test_other_recipes_are_stored_as_before_and_need_no_new_pnode():
+def test_other_recipes_are_stored_without_its_fields():
     delayed = recipe_of(links="fast", delay=1, lora=LoRA())
     assert delayed.to_json().keys().isdisjoint({"delta_bits", "weight_prediction"})
     assert delayed.to_json()["lora"] == {"rank": 8, "alpha": 16.0, "targets": "all-linear"}
-    assert HOME_LINKS not in delayed.needs()
+    assert not delayed.needs_home_links
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,6 @@ from dcnr.errors import (
     Unreachable,
     UsageError,
 )
-from dcnr.model.recipe.recipe import SIGNED_TOKENS
 from dcnr.model.requests import CONSTRAINTS
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages.inference import CHECKED, PENDING, UNCHECKED, WRONG, TokenSignature
@@ -34,8 +33,8 @@ from tests.client.test_inference import PROMPT, QUICK, Network, ask, drawn, news
 
 KEY = PrivateKey(bytes(32))
 LIMITS = replace(QUICK, response_silence_s=60.0, response_keepalive_s=0.001, heartbeat_interval_s=0.0)
-FIRST = replica("a" * 32, audited=True, features=(SIGNED_TOKENS,))
-SECOND = replica("b" * 32, audited=True, features=(SIGNED_TOKENS,))
+FIRST = replica("a" * 32, audited=True)
+SECOND = replica("b" * 32, audited=True)
 BUSY = replica("trusted", waiting=9)
 
 
@@ -245,7 +244,7 @@ async def test_a_replica_that_calls_every_request_invalid_is_reported(serves_oth
     [{"prompt": (90,)}, {"prompt": PROMPT, "stop": (0,), "constraint": m.Constraint(grammar='start: "a"')}],
 )
 async def test_requests_that_may_be_invalid_get_no_replica_reported(fields):
-    network = Audited(replace(FIRST, features=(SIGNED_TOKENS, CONSTRAINTS)))
+    network = Audited(replace(FIRST, features=(CONSTRAINTS,)))
     network.breaks[FIRST.peer] = [(0, UsageError("it is invalid"))] * 3
     async with network.opened() as answers:
         for _ in range(3):

@@ -158,7 +158,6 @@ def test_the_settings_survive_in_a_recipe_and_a_rewrite():
     network = rewritten(analyse(MODELS["gpt"]().definition()), recipe.rewrites)
     assert network.rewrites == ("context:7", "lora:rank=4,alpha=0.1,targets=q+v", "trim_padding")
     assert lora_in(network.rewrites) == network.lora == dcnr.LoRA(rank=4, alpha=0.1, targets=["q", "v"])
-    assert {"lora", "context", "trim-padding"} <= set(recipe.needs())
     assert not {"lora", "context", "trim_padding"} & set(Recipe(steps=1).to_json())
     with pytest.raises(UsageError, match="does not know"):
         lora_in([f"{lora.rewrite},dora=1"])

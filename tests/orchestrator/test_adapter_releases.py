@@ -12,7 +12,7 @@ from dcnr.devtools.sim.releases import a_release
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.lora import LoRA
-from dcnr.model.recipe.recipe import FEATURES, LORA, UNMERGED_ADAPTERS
+from dcnr.model.recipe.recipe import FEATURES, LORA_INT8
 from dcnr.model.recipe.release_metadata import ADAPTER, MERGED, UNMERGED, derived_origin
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
@@ -24,7 +24,7 @@ from tests.orchestrator.test_replicas import Bench
 from tests.scenarios.stage import Stage
 
 NETWORK = analyse(gpt(layers=1, dim=8, heads=2, vocab=90, context=40).definition())
-OLDER = tuple(name for name in FEATURES if name != UNMERGED_ADAPTERS)
+WITHOUT_KERNELS = tuple(name for name in FEATURES if name != LORA_INT8)
 ADAPTED = rewritten(NETWORK, (*TRAINING, LoRA(2).rewrite))
 
 
@@ -50,11 +50,11 @@ def with_base(**options: Any) -> tuple[Stage, Release]:
 def test_an_adapter_needs_exactly_the_weights_of_a_complete_release() -> None:
     stage, base = with_base()
     create(stage, adapter := upload(stage, "adapter", base))
-    good = upload(stage, "new", base)
+    good = upload(stage, "native", base)
     for wrong, reason in (
         (replace(good, origin={}), "a complete release as its base"),
         (replace(good, origin={"base_id": adapter.id}), "a complete release as its base"),
-        (replace(base, name="new", origin=good.origin), "needs LoRA settings"),
+        (replace(base, name="native", origin=good.origin), "needs LoRA settings"),
         (replace(good, weights={**good.weights, **upload(stage, "other").weights}), "other weights than those of its"),
         (replace(good, rewrites=(*good.rewrites, "trim_padding")), "only for sessions"),
     ):
@@ -102,34 +102,18 @@ def test_of_two_orchestrators_one_adds_an_adapter_or_the_other_deletes_its_base(
     assert outcomes == {(), ("base", "adapter")}
 
 
-@pytest.mark.parametrize("old", [True, False])
-def test_a_pnode_that_would_ignore_an_adapter_does_not_serve_it(old: bool) -> None:
-    stage, base = with_base(pnodes=1)
-    (pnode,) = stage.pnodes
-    stage.kill(pnode)
-    pnode.capabilities = replace(
-        pnode.capabilities, features=tuple(name for name in FEATURES if name != LORA or not old)
-    )
-    stage.start(pnode)
-    stage.run_for(10.0)
-    create(stage, upload(stage, "adapter", base))
-    assert stage.ask(m.FollowReplicas(target="base"))[-1].replicas
-    found = stage.ask(m.FollowReplicas(target="adapter"))[-1]
-    assert (not found.replicas, "without support for lora" in found.reason) == (old, old)
-
-
-def test_an_older_pnode_serves_no_unmerged_release_so_a_new_one_is_merged() -> None:
+def test_a_pnode_without_kernels_serves_no_unmerged_release_so_a_new_one_is_merged() -> None:
     stage, base = with_base(pnodes=1)
     uploaded = upload(stage, "early", base)
     create(stage, early := replace(uploaded, origin={**uploaded.origin, ADAPTER: UNMERGED}))
     (pnode,) = stage.pnodes
     stage.kill(pnode)
-    pnode.capabilities = replace(pnode.capabilities, features=OLDER)
+    pnode.capabilities = replace(pnode.capabilities, features=WITHOUT_KERNELS)
     stage.start(pnode)
     stage.run_for(10.0)
     for release, form in ((early, UNMERGED), (replace(early, name="late"), MERGED)):
         assert Release.from_bytes(create(stage, release).releases[0].description).origin[ADAPTER] == form
-    assert "without support for unmerged-adapters" in stage.ask(m.FollowReplicas(target="early"))[-1].reason
+    assert "without the native kernels" in stage.ask(m.FollowReplicas(target="early"))[-1].reason
     assert stage.ask(m.FollowReplicas(target="late"))[-1].replicas
 
 
@@ -137,22 +121,25 @@ def test_an_older_pnode_serves_no_unmerged_release_so_a_new_one_is_merged() -> N
     ("pnodes", "merged"),
     [
         ((), False),
-        (("old trusted asleep", "new"), True),
-        (("old trusted", "new trusted"), False),
-        (("old trusted", "new trusted small"), True),
-        (("old trusted", "new trusted small", "new"), True),
-        (("old trusted small", "new"), True),
-        (("old", "new trusted small"), True),
-        (("old", "new trusted small", "new"), False),
-        (("old small", "new trusted small"), False),
+        (("torch trusted asleep", "native"), True),
+        (("torch trusted", "native trusted"), False),
+        (("torch trusted", "native trusted small"), True),
+        (("torch trusted", "native trusted small", "native"), True),
+        (("torch trusted small", "native"), True),
+        (("torch", "native trusted small"), True),
+        (("torch", "native trusted small", "native"), False),
+        (("torch small", "native trusted small"), False),
     ],
 )
-def test_an_adapter_is_merged_if_only_older_pnodes_could_serve_or_audit_it(
+def test_an_adapter_is_merged_if_only_pnodes_without_kernels_could_serve_or_audit_it(
     pnodes: tuple[str, ...], merged: bool
 ) -> None:
     bench = Bench()
     for name in pnodes:
-        features, memory_bytes = OLDER if "old" in name else tuple(FEATURES), 1 << (20 if "small" in name else 30)
+        features, memory_bytes = (
+            WITHOUT_KERNELS if "torch" in name else tuple(FEATURES),
+            1 << (20 if "small" in name else 30),
+        )
         bench.join(name, operator="operator" if "trusted" in name else "", features=features, memory_bytes=memory_bytes)
         bench.effects.nodes[name].linked = "asleep" not in name
     bench.effects.community = object()

@@ -26,7 +26,6 @@ RECIPE = Recipe(steps=10_000, batch_size=2, microbatches=1, gradient_bits=8)
     [
         ({}, False, "the session is a pipeline that has enough machines"),
         ({}, True, "the disk of its home folder is full"),
-        ({"features": ()}, False, "the session needs support for"),
         ({"numeric_class": "d" * 64}, False, "it has another numeric class"),
         ({"numeric_class": "d" * 64, "class_facts": (WINDOWS_FACT,)}, False, "on Windows, and only it runs there"),
         ({"numeric_class": INT8_CLASS}, False, NO_TORCH),

@@ -43,7 +43,7 @@ def new(peer, cpu="intel", *, untrusted=False, **offered):
 
 
 def without_kernels(peer, *arguments, **more):
-    return new(peer, *arguments, **{"features": tuple(FEATURES.keys() - {LORA_INT8})} | more)
+    return new(peer, *arguments, **{"features": tuple(set(FEATURES) - {LORA_INT8})} | more)
 
 
 def problem(*nodes, recipe=RECIPE, model=MODEL):

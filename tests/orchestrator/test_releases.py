@@ -18,11 +18,10 @@ from dcnr.devtools.sim.run import dataset
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.model import Model
-from dcnr.model.recipe.recipe import FEATURES, RELEASES, Recipe
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt, mlp
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
-from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.requests.releases import promotion
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
@@ -158,17 +157,6 @@ def test_a_session_uses_the_weights_of_its_release_where_they_are() -> None:
     left = {key for key in stage.world.store.objects if key.startswith(WEIGHTS)}
     assert left == {weights_key(one.sha256) for one in other.weights.values()}
     assert names(stage) == ["other"]
-
-
-def test_a_pnode_of_an_earlier_version_gets_no_session_that_begins_with_a_release() -> None:
-    """It refuses weights of another dtype than the model's."""
-    stage = Stage(pnodes=2, recipe=RECIPE, init_from="base")
-    stage.world.store.objects.update(stored("base", the_network(), stage.checkers.oracle, 1, None))
-    old, new = stage.pnodes
-    old.capabilities = replace(old.capabilities, features=tuple(name for name in FEATURES if name != RELEASES))
-    stage.world.planner = solve
-    stage.run_to_end()
-    assert {spot.peer for spot in stage.checkers.state.placement.values()} == {new.peer}
 
 
 @pytest.mark.trial

@@ -215,7 +215,6 @@ def test_the_fastest_pnode_with_room_answers() -> None:
     bench.join("slow", 1.0)
     fast = bench.join("fast", 9.0)
     bench.join("small", 99.0, memory_bytes=1 << 20)
-    bench.join("old", 99.0, features=())
     bench.follow()
     assert (bench.serving(), bench.ready()) == (["fast"], [])
     (message,) = bench.asked[fast].values()
@@ -228,20 +227,15 @@ def test_the_fastest_pnode_with_room_answers() -> None:
     assert bench.told[1].context == 40
 
 
-OLDER = tuple(feature for feature in FEATURES if feature != "int8")
-
-
 def precisions(bench: Bench) -> dict[str, list[str]]:
     return {peer: [message.precision for message in bench.asked[PeerId(peer)].values()] for peer in bench.serving()}
 
 
 def test_a_precision_that_was_asked_for_is_never_replaced() -> None:
     bench = Bench()
-    bench.join("old", features=OLDER)
+    bench.join("one")
     bench.follow(precision="int8")
-    assert bench.serving() == []
-    assert "without support for int8: upgrade DCNR" in bench.told[1].reason
-    bench.join("new", 99.0)
+    bench.join("two", 99.0)
     bench.follow(2, precision="fp16")
     assert "fp16" in [precision for each in precisions(bench).values() for precision in each]
 
@@ -636,7 +630,6 @@ def test_a_name_that_is_gone_is_refused() -> None:
     ("changed", "reason"),
     [
         ({"memory_bytes": 10}, "1 PNode: less free memory than the "),
-        ({"features": ()}, "1 PNode: without support for answers, int8: upgrade DCNR"),
         ({"node_types": ("linear 1",)}, "1 PNode: without the node types of this model"),
     ],
 )

@@ -408,8 +408,9 @@ def reason_shown(stage: Stage) -> str:
     return listed.sessions[0].reason
 
 
-def test_a_pnode_that_is_too_old_for_a_session_is_skipped_and_counted() -> None:
-    stage = Stage(pnodes=3, recipe=RECIPE)
+def test_a_pnode_that_lacks_a_feature_is_skipped_and_counted() -> None:
+    recipe = replace(RECIPE, exact="portable")
+    stage = Stage(pnodes=3, recipe=recipe)
     assert stage.pnodes[0].capabilities.features
     for old in stage.pnodes[:2]:
         old.capabilities = replace(old.capabilities, features=())
@@ -418,13 +419,11 @@ def test_a_pnode_that_is_too_old_for_a_session_is_skipped_and_counted() -> None:
     assert placements(stage) == [{"pnode-3"}]
     stage.kill(stage.pnodes[2])
     stage.run_until("orchestrator tells: waiting")
-    reason = (
-        "2 PNodes lack support for weight-gradients-step: upgrade DCNR, or train with --weight-gradients microbatch"
-    )
+    reason = "2 PNodes lack the portable kernels: add --portable to `dcnr pnode` or `dcnr join`"
     assert reason_shown(stage) == reason, "it is what `dcnr session list` and `dcnr explain` show"
     offers = (candidate(old.peer, old.capabilities, 1 << 30) for old in stage.pnodes[:2])
     network = analyse(mlp(4, [4], 4).definition())
-    assert solve(placement_problem(network, rewritten(network, TRAINING), RECIPE, offers)) == reason, (
+    assert solve(placement_problem(network, rewritten(network, TRAINING), recipe, offers)) == reason, (
         "it is what `dcnr plan` says"
     )
     stage.start(stage.pnodes[2])
@@ -434,13 +433,10 @@ def test_a_pnode_that_is_too_old_for_a_session_is_skipped_and_counted() -> None:
 
 def test_a_session_that_no_pnode_can_train_is_refused_with_that_reason() -> None:
     stage = Stage(pnodes=1, recipe=RECIPE)
-    stage.pnodes[0].capabilities = replace(stage.pnodes[0].capabilities, features=())
+    stage.pnodes[0].capabilities = replace(stage.pnodes[0].capabilities, node_types=("cube 1",))
     stage.world.planner = solve
-    reason = (
-        "1 PNode lacks support for weight-gradients-step: upgrade DCNR, or train with --weight-gradients microbatch"
-    )
-    refusal = f"client is refused CreateSession: NoCapacity: {reason}"
-    stage.run_till(lambda: any(text == refusal for _, _, text, _ in stage.world.lines), refusal)
+    refusal = "client is refused CreateSession: NoCapacity: 1 PNode lacks this model's node types"
+    stage.run_till(lambda: any(text.startswith(refusal) for _, _, text, _ in stage.world.lines), refusal)
 
 
 def test_a_session_waits_for_memory_that_only_separate_weight_gradients_need() -> None:

@@ -12,7 +12,7 @@ from dcnr.community.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, TRUSTED_DA
 from dcnr.community.trust.stages import REFUSED, Pipeline, layout_digest
 from dcnr.ids import PeerId
 from dcnr.model.analysis import analyse
-from dcnr.model.recipe.recipe import FEATURES, SIGNED_TOKENS
+from dcnr.model.recipe.recipe import FEATURES
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.protocol import messages as m
@@ -85,8 +85,8 @@ def test_the_only_auditor_takes_a_stage_only_if_it_is_needed_and_has_memory_for_
     assert club.told[1].replicas[0].audited, "although the first stage is trusted"
 
 
-def test_stages_need_signatures_and_native_kernels(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert Club("abc", features=tuple(FEATURES.keys() - {SIGNED_TOKENS})).hosts() == []
+def test_stages_need_native_kernels(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert Club("abc", features=tuple(set(FEATURES) - {"gguf"})).hosts() == []
     monkeypatch.setattr("dcnr.orchestrator.inference.model_version.kernel_families", lambda _: ())
     assert Club("abc").hosts() == []
 

@@ -73,7 +73,6 @@ WEIGHT_FORMATS: Final[Mapping[str, WeightFormat]] = {
             weight_dtype="int8",
             activation_dtype="int16",
             group_bytes=GROUP + _SCALE_BYTES,
-            feature="int8",
             known_answer="f4a903751bc3",
         ),
         WeightFormat(

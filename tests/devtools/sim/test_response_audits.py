@@ -26,7 +26,7 @@ from dcnr.model.audit_memory import least_auditor_bytes
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.inference_memory import memory
 from dcnr.model.recipe.dataset import TokenizerRef
-from dcnr.model.recipe.recipe import FEATURES, SIGNED_TOKENS, Recipe
+from dcnr.model.recipe.recipe import FEATURES, Recipe
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.audit.responses import audit_queue, class_mismatches
@@ -289,7 +289,7 @@ def test_a_pnode_that_was_replaced_for_its_class_serves_again_when_nothing_else_
 def test_a_stage_of_another_class_serves_until_a_spare_can_sign_in_its_place() -> None:
     village = Village([SMALL], [STAGE, STAGE, MIB])
     (first, odd), spare = village.hosts, village.pnodes[3]
-    village.restart(spare, memory_bytes=STAGE, features=tuple(name for name in FEATURES if name != SIGNED_TOKENS))
+    village.restart(spare, memory_bytes=STAGE, features=tuple(name for name in FEATURES if name != "gguf"))
     village.change_heartbeats(odd, lambda states: (replace(one, serving_class="own") for one in states))
     village.run_for(5.0)
     assert "orchestrator tells: replica_ended" not in village.lines

@@ -230,9 +230,7 @@ def test_a_recipe_keeps_the_choice() -> None:
     recipe = Recipe(steps=1, columns=(("x", "X"), ("y", "noise")))
     assert recipe.to_json()["columns"] == {"x": "X", "y": "noise"}
     assert Recipe.from_bytes(json_bytes(recipe.to_json())) == recipe
-    assert "columns" in recipe.needs()
     assert "columns" not in Recipe(steps=1).to_json()
-    assert "columns" not in Recipe(steps=1).needs()
     for wrong in (["x"], {"x": 1}, {"": "x"}, "x", [["x", "X"]]):
         with pytest.raises(UsageError, match=r"malformed recipe|columns must be"):
             Recipe.from_json({"steps": 1, "columns": wrong})

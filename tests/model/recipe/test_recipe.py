@@ -241,12 +241,10 @@ def test_weights_of_a_step_are_those_after_the_one_before() -> None:
     assert [late.forward_version(step) for step in (1, 2, 9)] == [0, 0, 7]
 
 
-def test_a_chosen_top_k_needs_pnodes_that_can_read_it() -> None:
+def test_a_chosen_top_k_is_stored() -> None:
     assert "eval_top_k" not in Recipe(steps=1).to_json()
-    assert "eval-top-k" not in Recipe(steps=1).needs()
     chosen = Recipe(steps=1, eval_top_k=3)
     assert Recipe.from_json(chosen.to_json()) == chosen
-    assert "eval-top-k" in chosen.needs()
 
 
 def test_the_clipping_factor_is_a_fold_in_order() -> None:

@@ -39,7 +39,8 @@ def serving_forecast(written: Model, candidates: Sequence[Candidate]) -> dict[st
     """Predicts the least memory of a replica, its PNodes, and the decode speed of one sequence that is as long as an example."""
     model, precision = rewritten(written, SERVING), precision_for(written)
     need, layout = memory(model, precision, LIMITS), layout_of(model, precision)
-    able = [one for one in candidates if one.features is None or WEIGHT_FORMATS[precision].feature in one.features]
+    feature = WEIGHT_FORMATS[precision].feature
+    able = [pnode for pnode in candidates if not feature or pnode.features is None or feature in pnode.features]
     hosts, ends = _replica(layout, need.fixed + need.least, able)
     token_s = 0.0
     for host, first, end in zip(hosts, (0, *ends), ends, strict=False):

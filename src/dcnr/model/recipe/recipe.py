@@ -12,7 +12,7 @@ from typing import Any
 from dcnr.errors import UsageError
 from dcnr.model.lora import FLOAT32, INT8, INT8_BASE, LoRA, Rewrite
 from dcnr.model.recipe.options import EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM, added, option
-from dcnr.model.weight_formats import GGUF_FORMAT, WEIGHT_FORMATS
+from dcnr.model.weight_formats import GGUF_FORMAT
 
 IMPLEMENTATIONS = ("fused", "foreach", "for-loop")
 CLIP_SCOPES = ("network", "vnode")
@@ -35,22 +35,16 @@ MIXED_GRADIENT_BITS = 8
 NOT_REPEATABLE = "--exact mixed admits every CPU type and GPUs, so repeating the run gives other bits"
 """What the command line, the dashboard and releases say about a mixed session."""
 DELAY_FROM_SCRATCH = "warning: from random weights, a delay as with --links home costs AdamW many more steps for the same loss. Use --optimizer muon"
-SEPARATE_WEIGHT_GRADIENTS = "weight-gradients-step"
-"""Name of the PNode feature of computing weight gradients separately from the backward pass (``weight_gradients="step"``)."""
-INFERENCE = "answers"
-"""Name of the PNode feature of serving inference requests with a whole model, which no recipe needs."""
-SIGNED_TOKENS = "signed-tokens"
-"""The PNode feature of signing tokens as they are streamed, and its work as a pipeline stage of a served model."""
-LORA = "lora"
-"""Name of the PNode feature of training and serving models with LoRA adapters."""
 LORA_INT8 = "lora-int8"
 """Name of the PNode feature of training LoRA adapters on int8 weights, in the numeric class :data:`dcnr.model.int8_base.INT8_CLASS`."""
-UNMERGED_ADAPTERS = "unmerged-adapters"
-"""The PNode feature of serving and auditing a LoRA adapter beside any base, and not only beside GGUF weights."""
-HOME_LINKS = "home-links"
-"""The PNode feature of the recipes that ``--links home`` makes: weight prediction, fewer than 8 bits, and shards with packed integers."""
-RELEASES = "releases"
-"""Name of the PNode feature of starting from a release's weights, whose dtype may differ. A session's record needs it, not its recipe."""
+_UNIVERSAL_FEATURES = (
+    *("mixed", "muon-float32", "weight-gradients-step", "columns", "eval-top-k", "extensions", "gradient-bits"),
+    *("delay", "home-links", "lora", "context", "trim-padding", "answers", "releases", "min-tokens", "long-context"),
+    *("pipelined-prefill", "signed-tokens", "streamed-audits", "unmerged-adapters", "int8"),
+)
+"""Features that every PNode has. Nothing here checks them, but peers of 0.6.0 do, so they are announced."""
+FEATURES = (PORTABLE, LORA_INT8, GGUF_FORMAT.feature, *_UNIVERSAL_FEATURES)
+"""All that a PNode may be able to do. It announces what its machine supports, and only gets work that needs no more."""
 _BYTE_BITS = 8
 _COSINE_DEGREE = 24
 """Degree of the Taylor polynomial of the cosine schedule. It affects bits."""
@@ -68,7 +62,7 @@ class Optimizer:
     momentum: float = 0.0
     implementation: str = "fused"
     sgd_momentum: float = 0.0
-    """Momentum of nodes that choose sgd in a session with another optimizer. Old records without it used ``momentum``."""
+    """Momentum of nodes that choose sgd in a session with another optimizer. Records without the field use ``momentum``."""
     muon_dtype: str = added("float32", before="bfloat16")
     """The dtype in which Muon orthogonalizes. A CPU without native bfloat16 takes 25 times as long for it as for float32."""
 
@@ -386,7 +380,7 @@ class Recipe(RecipeOptions):
 
     @property
     def needs_home_links(self) -> bool:
-        """Whether the recipe has any setting that PNodes need the feature :data:`HOME_LINKS` for."""
+        """Whether the recipe has a setting of ``--links home``: weight prediction, or fewer than 8 bits."""
         return self.weight_prediction or 0 < min(self.gradient_bits, self.update_bits) < _BYTE_BITS
 
     @property
@@ -465,13 +459,14 @@ class Recipe(RecipeOptions):
         if self.delay and not self.gradient_bits:
             raise _wrong("delay", "1 needs gradient_bits, as with parallel data, because only contributors gain by it")
 
-    def needs(self, chosen: Collection[str] = ()) -> tuple[str, ...]:
-        """Returns the :data:`FEATURES` that a PNode needs for this recipe. ``chosen``: the optimizers that single nodes choose."""
-        return tuple(name for name, needed in FEATURES.items() if needed(self, {self.optimizer.kind, *chosen}))
+    def needs(self) -> tuple[str, ...]:
+        """Returns the :data:`FEATURES` that a PNode needs for this recipe."""
+        needed = {PORTABLE: self.exact == PORTABLE, LORA_INT8: self.int8_base}
+        return tuple(feature for feature, is_needed in needed.items() if is_needed)
 
     def recorded(self, chosen: Collection[str]) -> Recipe:
-        """Returns the recipe to store in the record: without ``muon_dtype`` if nothing uses Muon, so that PNodes of the first version can
-        read it. ``chosen``: as in :meth:`needs`."""
+        """Returns the recipe to store in the record: without ``muon_dtype`` if nothing uses Muon.
+        ``chosen``: the optimizers that single nodes choose."""
         if "muon" in {self.optimizer.kind, *chosen}:
             return self
         return replace(self, optimizer=replace(self.optimizer, muon_dtype=_before(Optimizer)["muon_dtype"]))
@@ -482,7 +477,7 @@ class Recipe(RecipeOptions):
             value["columns"] = dict(self.columns)
         if self.lora is not None:
             value["lora"]["targets"] = list(self.lora.targets) or "all-linear"
-            if not self.int8_base:  # Older versions can then read the recipe.
+            if not self.int8_base:  # A stored recipe without the field has a float32 base.
                 del value["lora"]["base_precision"]
         return value
 
@@ -518,36 +513,6 @@ class Recipe(RecipeOptions):
             raise UsageError(f"malformed recipe: {error}") from error
 
 
-FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
-    PORTABLE: lambda recipe, _: recipe.exact == "portable",
-    MIXED: lambda recipe, _: recipe.mixed,
-    "muon-float32": lambda recipe, optimizers: "muon" in optimizers and recipe.optimizer.muon_dtype == "float32",
-    SEPARATE_WEIGHT_GRADIENTS: lambda recipe, _: recipe.weight_gradients == "step",
-    "columns": lambda recipe, _: recipe.columns != (),
-    "eval-top-k": lambda recipe, _: recipe.eval_top_k != 0,
-    "extensions": lambda recipe, _: recipe.extensions != (),
-    "gradient-bits": lambda recipe, _: recipe.gradient_bits != 0,
-    "delay": lambda recipe, _: recipe.delay != 0,
-    HOME_LINKS: lambda recipe, _: recipe.needs_home_links,
-    LORA: lambda recipe, _: recipe.lora is not None,
-    LORA_INT8: lambda recipe, _: recipe.int8_base,
-    "context": lambda recipe, _: recipe.context != 0,
-    "trim-padding": lambda recipe, _: recipe.trim_padding,
-    INFERENCE: lambda recipe, _: False,
-    RELEASES: lambda *_: False,
-    "min-tokens": lambda *_: False,
-    "long-context": lambda *_: False,
-    "pipelined-prefill": lambda *_: False,
-    SIGNED_TOKENS: lambda *_: False,
-    "streamed-audits": lambda *_: False,
-    UNMERGED_ADAPTERS: lambda *_: False,
-    **{each.feature: lambda *_: False for each in WEIGHT_FORMATS.values() if each.feature},
-}
-"""The table of all that a PNode may be able to do, each with a test of whether a recipe needs it, given all optimizers in
-use. A PNode announces the rows that its code and its machine support, and only gets work that needs no others. Some rows are
-only read by peers of 0.6.0."""
-
-
 def missing_features(needed: Iterable[str], announced: Iterable[str]) -> frozenset[str]:
     """Returns the :data:`FEATURES` that some work needs, and that a PNode has not announced."""
     return frozenset(needed).difference(announced)
@@ -573,7 +538,7 @@ def _json(choices: Any) -> dict[str, Any]:
 
 
 def _before(kind: type) -> dict[str, Any]:
-    """Returns the values that a stored recipe, optimizer or schedule implies for missing fields, which the first version lacked."""
+    """Returns the values that a stored recipe, optimizer or schedule implies for missing fields."""
     return {part.name: part.metadata["before"] for part in fields(kind) if "before" in part.metadata}
 
 

@@ -8,21 +8,21 @@ from dcnr.community.membership.roster import Node
 from dcnr.model.inference_memory import memory
 from dcnr.model.lora import INT8
 from dcnr.model.model import Model
-from dcnr.model.recipe.recipe import LORA, LORA_INT8, UNMERGED_ADAPTERS
+from dcnr.model.recipe.recipe import LORA_INT8
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 
 
 def serves_unmerged(node: Node) -> bool:
-    """Whether a PNode is recent enough for unmerged adapters, and has the native kernels."""
-    return {UNMERGED_ADAPTERS, LORA_INT8}.issubset(node.capabilities.features)
+    """Whether a PNode has the native kernels, which unmerged adapters need."""
+    return LORA_INT8 in node.capabilities.features
 
 
 def must_merge(written: Model, effects: Effects) -> bool:
     """Whether only PNodes that merge could serve or audit an adapter of this model; trusted PNodes count first. A release keeps the
     decision, so it goes by the memory that PNodes offer, and not by what is free at the moment."""
-    known = [node for node in effects.nodes.values() if LORA in node.capabilities.features]
+    known = effects.nodes.values()
     nodes = [node for node in known if node.usable]
     if not any(trusts(effects, node) for node in nodes):  # The founder's laptop may be asleep.
         nodes += [node for node in known if trusts(effects, node)]

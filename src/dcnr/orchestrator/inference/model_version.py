@@ -99,7 +99,6 @@ class ModelVersion:
             serving=self.id,
             model=f"{model.id} {self.precision}",
             size_bytes=size.fixed + size.least + adapter_bytes(self.trained),
-            lora=bool(self.trained.adapters),
             unmerged=self.unmerged,
             torch=not all(kernel_families(model.vnodes[v]) for v in model.upstream([model.results[0].node_id])),
             format=WEIGHT_FORMATS[self.precision],

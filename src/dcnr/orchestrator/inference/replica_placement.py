@@ -12,14 +12,7 @@ from dcnr.community.trust.readers import TRUSTED_DATA, Privacy
 from dcnr.ids import NetworkId, PeerId
 from dcnr.model.compatibility import announced
 from dcnr.model.inference_memory import InferenceMemory
-from dcnr.model.recipe.recipe import (
-    INFERENCE,
-    LORA,
-    LORA_INT8,
-    UNMERGED_ADAPTERS,
-    missing_features,
-    remedy_for,
-)
+from dcnr.model.recipe.recipe import LORA_INT8, missing_features, remedy_for
 from dcnr.model.weight_formats import WeightFormat
 from dcnr.orchestrator.community.rules import may_serve_on_gpu, reads, trusts
 from dcnr.orchestrator.effects import Effects
@@ -50,10 +43,8 @@ class ReplicaNeeds:
     """Least memory with which a PNode can serve the model."""
     flops: int
     """Floating-point operations per token."""
-    lora: bool = False
-    """Whether the weights include a LoRA adapter, which an older PNode would ignore."""
     unmerged: bool = False
-    """Whether the adapter is served beside weights into which an older PNode would merge it."""
+    """Whether a LoRA adapter is served beside its base, which needs the native kernels."""
     torch: bool = False
     """Whether some of the model's VNodes have no native kernels."""
     format: WeightFormat
@@ -70,13 +61,9 @@ class ReplicaNeeds:
     @property
     def features(self) -> list[str]:
         """The features that a PNode needs for the replica."""
-        needed = [INFERENCE]
-        if self.format.feature:
-            needed.append(self.format.feature)
-        if self.lora:
-            needed.append(LORA)
+        needed = [self.format.feature] if self.format.feature else []
         if self.unmerged:
-            needed += UNMERGED_ADAPTERS, LORA_INT8
+            needed.append(LORA_INT8)
         return needed
 
     def sharing_on(self, node: Node) -> list[ServingState]:

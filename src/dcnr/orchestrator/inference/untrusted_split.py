@@ -12,7 +12,6 @@ from itertools import accumulate, combinations, pairwise
 from typing import Final
 
 from dcnr.ids import PeerId
-from dcnr.model.recipe.recipe import SIGNED_TOKENS
 from dcnr.model.weight_formats import GGUF_FORMAT
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.inference.forecasts import Forecaster
@@ -28,8 +27,6 @@ _MEMORY_S: Final = 3600.0
 """Time for which a failed pipeline counts against its suspects, and a disappointing one against the forecasts."""
 _WARNING_S: Final = 600.0
 """Time for which the status names the suspects of a failed pipeline that has no substitute."""
-_FEATURES: Final = frozenset({SIGNED_TOKENS, GGUF_FORMAT.feature})
-"""The features of a signing stage. Only the native kernels give an auditor's bits on every machine."""
 
 
 class UntrustedSplits:
@@ -151,7 +148,8 @@ class UntrustedSplits:
                     spare[peer] = free[peer] - weights.auditor_bytes
         if auditor := min(spare, key=spare.__getitem__, default=PeerId("")):
             free[auditor] = spare[auditor]
-        signing = (peer for peer in free if _FEATURES.issubset(nodes[peer].capabilities.features))
+        # Only the native kernels give an auditor's bits on every machine.
+        signing = (peer for peer in free if GGUF_FORMAT.feature in nodes[peer].capabilities.features)
         return {peer: free[peer] for peer in signing if peer not in omitted}, auditor
 
     def _split(self, free: Mapping[PeerId, int], before: Sequence[m.ModelPart]) -> Split | None:

@@ -16,7 +16,7 @@ from dcnr.community.trust.tolerance import why_not_mixed
 from dcnr.ids import PeerId
 from dcnr.model.int8_memory import recomputed_bytes
 from dcnr.model.memory import RECOMPUTED_WORK
-from dcnr.model.recipe.recipe import MIXED, MIXED_GRADIENT_BITS, PORTABLE
+from dcnr.model.recipe.recipe import MIXED_GRADIENT_BITS, PORTABLE
 from dcnr.orchestrator.placement.cost import SLOWEST_GFLOPS, units_of
 from dcnr.orchestrator.placement.numeric_classes import contributor_class, offered_classes
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
@@ -326,11 +326,11 @@ def mixed_speedup(problem: Problem, microbatches: int, pipeline_s: float) -> flo
     the session cannot be mixed. ``pipeline_s`` is its step time if it is a pipeline, else 0."""
     if problem.mixed or problem.twins or problem.model.int8_base or why_not_mixed(problem.model):
         return 0.0
-    features = (*(name for name in problem.features if name != PORTABLE), MIXED)
+    features = tuple(name for name in problem.features if name != PORTABLE)
     bits = problem.gradient_bits or MIXED_GRADIENT_BITS
     exact, mixed = (
         step_estimator(each, bits, untrusted=True)
-        for each in (problem, replace(problem, features=features, prefer_class=""))
+        for each in (problem, replace(problem, features=features, mixed=True, prefer_class=""))
     )
     if exact is None or mixed is None:
         return 0.0

@@ -11,7 +11,7 @@ from dcnr.errors import InvalidData
 from dcnr.ids import DatasetId, PeerId
 from dcnr.model.model import Model
 from dcnr.model.recipe.origin import can_read
-from dcnr.model.recipe.recipe import RELEASES, Recipe
+from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.placement.problem import (
@@ -26,7 +26,6 @@ from dcnr.orchestrator.placement.problem import (
 from dcnr.protocol.machine import Plan, Planned
 from dcnr.protocol.machine.flow import Asked
 from dcnr.protocol.session.record import Record
-from dcnr.protocol.session.release import release_in
 
 Age = tuple[float, str]
 
@@ -134,8 +133,6 @@ class Planner:
             window_extra=effects.limits.window_extra,
             node_types=node_types,
         )
-        if release_in(record.init):
-            problem = replace(problem, features=(*problem.features, RELEASES))
         if effects.community is not None and (percent := effects.community.charter.limits.get("unvetted")) is not None:
             problem = self._without_newcomers(problem, record.recipe, percent)
         servers = self._servers.get(record.dataset, ())

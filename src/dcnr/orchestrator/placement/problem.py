@@ -14,7 +14,7 @@ from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.memory import contributor_bytes
 from dcnr.model.model import Model
 from dcnr.model.recipe.dataset import Manifest
-from dcnr.model.recipe.recipe import LORA_INT8, MIXED, Recipe
+from dcnr.model.recipe.recipe import LORA_INT8, Recipe
 from dcnr.protocol.messages import Capabilities, ServingGpu
 from dcnr.protocol.session.light_pnodes import is_light
 from dcnr.protocol.session.memory import hosted_bytes
@@ -174,11 +174,8 @@ class Problem:
     readers: frozenset[PeerId] = frozenset()
     """PNodes that can read the session's data themselves; the others get it from an orchestrator."""
     fill: Fill = Fill()
-
-    @property
-    def mixed(self) -> bool:
-        """Whether PNodes of every numeric class, and GPUs, may contribute."""
-        return MIXED in self.features
+    mixed: bool = False
+    """Whether PNodes of every numeric class, and GPUs, may contribute."""
 
     def contributing_bytes(self, vnodes: VNodes, threads: int = 1, *, updates: bool = False) -> int:
         """Memory that a contributor needs for these VNodes; with ``updates``, in addition to what it needs as their host."""
@@ -222,7 +219,8 @@ def training_problem(
         prefer_class="",
         window_extra=window_extra,
         node_types=node_types,
-        features=recipe.needs(own_optimizers(model)),
+        features=recipe.needs(),
+        mixed=recipe.mixed,
     )
 
 

@@ -8,24 +8,10 @@ from dataclasses import replace
 
 from dcnr.base.name_lists import fewer
 from dcnr.base.sizes import mb
-from dcnr.model.recipe.recipe import (
-    HOME_LINKS,
-    LORA_INT8,
-    PORTABLE,
-    SEPARATE_WEIGHT_GRADIENTS,
-    missing_features,
-    remedy_for,
-)
+from dcnr.model.recipe.recipe import LORA_INT8, PORTABLE, missing_features, remedy_for
 from dcnr.orchestrator.placement.cost import memory_of, need_of
 from dcnr.orchestrator.placement.problem import Candidate, Problem
 from dcnr.orchestrator.placement.units import Unit
-
-_INSTEAD = {
-    frozenset({SEPARATE_WEIGHT_GRADIENTS}): "--weight-gradients microbatch",
-    frozenset({LORA_INT8}): "--base-precision float32",
-    frozenset({HOME_LINKS}): "--links fast",
-}
-"""The option with which a session does without a feature."""
 
 
 def usable(problem: Problem) -> tuple[list[Candidate], str]:
@@ -61,7 +47,7 @@ def usable(problem: Problem) -> tuple[list[Candidate], str]:
         )
     for features, count in lacking.items():
         lack = "PNodes lack" if count > 1 else "PNode lacks"
-        instead = f", or train with {_INSTEAD[features]}" if features in _INSTEAD else ""
+        instead = ", or train with --base-precision float32" if features == {LORA_INT8} else ""
         reasons.append(f"{count} {lack} {remedy_for(features)}{instead}")
     return here, "; ".join(reasons)
 

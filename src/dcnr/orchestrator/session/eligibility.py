@@ -5,12 +5,10 @@ from __future__ import annotations
 from dcnr.base.limits import WINDOWS_FACT
 from dcnr.community.membership.roster import Node
 from dcnr.model.compatibility import announced
-from dcnr.model.recipe.recipe import PORTABLE, RELEASES, missing_features, remedy_for
-from dcnr.orchestrator.placement.problem import own_optimizers
+from dcnr.model.recipe.recipe import PORTABLE, missing_features, remedy_for
 from dcnr.orchestrator.session.views import SessionView
 from dcnr.protocol.messages.registration import NO_TORCH, Capabilities
 from dcnr.protocol.session.light_pnodes import lacks_torch
-from dcnr.protocol.session.release import release_in
 
 EXCLUDED = "its results for this session were wrong, or it has held up steps"
 """The reason that a volunteer reads when a session has excluded the PNode."""
@@ -24,9 +22,7 @@ def missing_software(session: SessionView, node: Node) -> str:
     types = announced(offered.catalogue, offered.node_types)
     if types and not session.node_types <= types:
         return "it does not know all node types of the model: upgrade DCNR, or install the package that has them"
-    needed = set(session.recipe.needs(own_optimizers(session.model)))
-    if release_in(session.record.init):
-        needed.add(RELEASES)
+    needed = set(session.recipe.needs())
     if session.state.data_parallel and offered.portable_class:
         needed.discard(PORTABLE)
     missing = missing_features(needed, offered.features)
