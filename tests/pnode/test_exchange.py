@@ -64,8 +64,7 @@ def test_a_hanging_destination_that_was_the_only_one_does_not_block_later_orders
     assert sender.deliver_except_to("h") == "aba"
 
 
-def test_uploads_carry_their_grant_or_the_token_of_an_older_owner() -> None:
-    for grant, token in (("granted", "granted"), ("", "of the session")):
-        sender = Sender()
-        sender.order("a", grant)
-        assert [upload.token for upload in sender.running()] == [token]
+def test_uploads_carry_their_grant() -> None:
+    sender = Sender()
+    sender.order("a", "granted")
+    assert [upload.token for upload in sender.running()] == ["granted"]

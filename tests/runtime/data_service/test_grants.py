@@ -23,7 +23,7 @@ from dcnr.runtime.home.home import HomeFolder
 
 SESSION = SessionId("a" * 32)
 SHARDS = shared(SESSION)
-TOKEN, OLD_TOKEN = f"marks/{SESSION}{READ_ONLY}|1|mac", f"marks/{SESSION}|1|mac"
+TOKEN = f"marks/{SESSION}{READ_ONLY}|1|mac"
 SIZE = 16 << 10
 
 
@@ -121,14 +121,22 @@ async def test_stalled_uploads_delay_nobody_else_and_end_with_their_grants(recei
     assert [file.stem for file in receiver.files()] == [hash_of(shard)]
 
 
+async def test_no_token_of_a_session_allows_uploads(receiver: Receiver) -> None:
+    receiver.store.admit(SHARDS, token := TOKEN.replace(READ_ONLY, ""))
+    with pytest.raises(Refused, match="has ordered no upload"):
+        await receiver.put(os.urandom(SIZE), token)
+    assert receiver.files() == []
+
+
 @pytest.mark.parametrize("size_bytes", [1, SIZE])
-async def test_under_an_older_owner_the_limit_stops_concurrent_uploads(receiver: Receiver, size_bytes: int) -> None:
-    receiver.store.admit(SHARDS, OLD_TOKEN)
+async def test_the_disk_limit_stops_concurrent_uploads(receiver: Receiver, size_bytes: int) -> None:
     receiver.home.space.limit_bytes = limit_bytes = 160 << 10
-    uploads = (receiver.put(bytes([number]) * size_bytes, OLD_TOKEN) for number in range(60))
+    shards = [bytes([number]) * size_bytes for number in range(60)]
+    uploads = (receiver.put(shard, receiver.grant(shard)) for shard in shards)
     outcomes = await asyncio.gather(*uploads, return_exceptions=True)
     assert {type(outcome) for outcome in outcomes} - {type(None)} == {Unavailable}
     assert len(receiver.files()) == outcomes.count(None)
     assert len(receiver.files()) * max(size_bytes, 4096) < limit_bytes
     receiver.home.discard_peer_snapshots(SHARDS, frozenset())
-    await receiver.put(os.urandom(SIZE), OLD_TOKEN)
+    shard = os.urandom(SIZE)
+    await receiver.put(shard, receiver.grant(shard))

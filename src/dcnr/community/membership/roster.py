@@ -54,7 +54,7 @@ class Node:
     """Why the PNode cannot write to its home, from its newest heartbeat."""
     disk: m.DiskSpace | None = None
     secret: bytes = field(default=b"", repr=False)
-    """Key of the upload grants for the PNode (:mod:`dcnr.protocol.session.grants`); empty = it is too old for them."""
+    """Key of the upload grants for the PNode (:mod:`dcnr.protocol.session.grants`)."""
     inventory_at: Instant = Instant(0.0)
     """Earliest time at which the orchestrator checks the PNode's next list of stored files for what it may delete: a rate limit."""
     inventory_idle_until: Instant = Instant(0.0)

@@ -493,8 +493,7 @@ class DataService:
             if data is None:
                 return "the snapshot is missing"
             if effect.address:
-                if (grant := service.access.begin(session, sha256, token)) is not None:
-                    service.access.count(grant, sha256, effect.size_bytes)
+                service.access.count(service.access.begin(session, sha256, token), sha256, effect.size_bytes)
                 # The real store deletes these shards. Here they stay, so that the checkers find those that an owner forgets.
                 service.access.take_expired(session)
                 if process.misbehave == MISLABELLED:

@@ -76,7 +76,7 @@ class Collectives:
             sha256=what.sha256,
             size_bytes=what.size_bytes,
         )
-        return grant.token(secret) if secret else ""
+        return grant.token(secret)
 
     def updaters(self) -> Sequence[PeerId]:
         return self._session.state.updaters

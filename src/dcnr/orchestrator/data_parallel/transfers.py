@@ -57,7 +57,7 @@ class ShardGrants(Protocol):
     """Issues the upload grants (:mod:`dcnr.protocol.session.grants`) of gradient shards."""
 
     def grant(self, sender: PeerId, step: int, what: m.Slice, to: PeerId) -> str:
-        """Returns the grant for one shard; '' = the receiver is too old to check any."""
+        """Returns the grant for one shard."""
 
 
 class TransferOrders:

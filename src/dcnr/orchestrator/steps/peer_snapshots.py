@@ -78,7 +78,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self._avoid_until: dict[PeerId, Instant] = {}
         """PNodes that failed to keep a state, and until when they are not asked again."""
         self.token = log.effects.token(f"marks/{log.id}{READ_ONLY}")
-        """Access token with which PNodes read this session's objects at each other. Only older PNodes accept it for uploads."""
+        """Access token with which PNodes read this session's objects at each other."""
 
     # --- the peer snapshot as a base ------------------------------------------------------------------------
 
@@ -353,7 +353,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
     def _destination(self, peer: PeerId, snapshot: PeerSnapshot) -> tuple[str, tuple[m.Neighbour, ...]]:
         holder = snapshot.replica_holders[peer]
         node = self._effects.nodes.get(holder.peer)
-        if node is None or not node.secret:
+        if node is None:
             return self.token, (holder,)
         sizes = [size for vnode, size in self._bytes.items() if snapshot.keepers[vnode][0].peer == peer]
         grant = Grant(

@@ -111,7 +111,7 @@ class Register(Message):
     descriptor: Descriptor
     capabilities: Capabilities
     secret: bytes = b""
-    """Key of the upload grants for this PNode (:mod:`dcnr.protocol.session.grants`); empty = it is too old to check or present any."""
+    """Key of the upload grants for this PNode (:mod:`dcnr.protocol.session.grants`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

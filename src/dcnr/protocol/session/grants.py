@@ -14,7 +14,7 @@ from dcnr.ids import PeerId, SessionId, Sha256, sha256_of
 from dcnr.protocol.session import tokens
 
 READ_ONLY = "/read"
-"""End of the scope of a session's token if its owner issues grants. The token of an older owner also allows uploads."""
+"""End of the scope of a session's token. PNodes of 0.6.0 accept uploads under a token without it."""
 STEPS_VALID = 3
 """Steps by which a grant may differ from the newest one that its receiver has seen. At most two steps are open at a time."""
 _PREFIX = "uploads/"
@@ -94,17 +94,14 @@ class AccessControl:
         known = self.sessions[session].tokens if session in self.sessions else ()
         return any(hmac.compare_digest(each.encode(), token.encode()) for each in known)
 
-    def begin(self, session: SessionId, sha256: Sha256, token: str) -> Grant | None:
-        """Authorizes an upload, and returns its grant; ``None`` = the session's owner issues none. Raises :class:`Refused`."""
+    def begin(self, session: SessionId, sha256: Sha256, token: str) -> Grant:
+        """Authorizes an upload, and returns its grant. Raises :class:`Refused`."""
         admitted = self.sessions.get(session)
-        if admitted is not None and token.startswith(_PREFIX):
-            grant = Grant.of(token, self._secret)
-        elif admitted is None or not self.may_read(session, token):
-            raise Refused(f"the token is not valid for states of session {session} here")
-        elif not token.partition("|")[0].endswith(READ_ONLY):
-            return None
-        else:
+        if self.may_read(session, token):
             raise Refused(f"the owner of session {session} has ordered no upload of {sha256[:12]} to this PNode")
+        if admitted is None or not token.startswith(_PREFIX):
+            raise Refused(f"the token is not valid for states of session {session} here")
+        grant = Grant.of(token, self._secret)
         if grant.session != session or grant.sha256 not in ("", sha256):
             raise Refused(f"the upload grant is for another object than {sha256[:12]} of session {session}")
         if (grant.instance, grant.step) > admitted.newest:

@@ -40,10 +40,10 @@ class SnapshotStore:
         self._down = down or Pacer()
         self._limits = limits
         self._access = AccessControl(self.secret)
-        self._slots: WeakValueDictionary[tuple[SessionId, str, int] | None, asyncio.Semaphore] = WeakValueDictionary()
-        """Bounds on concurrent uploads, by session, sender and step; ``None`` = all uploads without a grant."""
+        self._slots: WeakValueDictionary[tuple[SessionId, str, int], asyncio.Semaphore] = WeakValueDictionary()
+        """Bounds on concurrent uploads, by session, sender and step."""
         self._running: dict[tuple[Grant, Sha256], asyncio.Timeout] = {}
-        """The uploads with a grant that are running or waiting, each with the timeout by which it can be aborted."""
+        """The uploads that are running or waiting, each with the timeout by which it can be aborted."""
 
     def admit(self, session: SessionId, token: str) -> None:
         """Performs :class:`~dcnr.protocol.machine.Admit`."""
@@ -98,10 +98,6 @@ class SnapshotStore:
         granted, :class:`CorruptObject` if the hash is not the sha256 in ``key``, and :class:`Unavailable` if the home has no room."""
         session, sha256 = _object_in(key)
         grant = self._access.begin(session, sha256, token)
-        if grant is None:
-            async with self._slots.setdefault(None, asyncio.Semaphore(self._limits.snapshot_store_uploads)):
-                await self._receive(key, None, chunks)
-            return
         if expired := self._access.take_expired(session):
             with suppress(OSError):  # They are deleted with the session's other files.
                 await asyncio.to_thread(self._home.delete_peer_snapshots, session, expired)
@@ -119,7 +115,7 @@ class SnapshotStore:
         except TimeoutError:
             raise Refused(f"{key}: its grant has expired, or a newer upload has replaced this one") from None
 
-    async def _receive(self, key: str, grant: Grant | None, chunks: AsyncIterator[bytes]) -> None:
+    async def _receive(self, key: str, grant: Grant, chunks: AsyncIterator[bytes]) -> None:
         """Write an upload to this PNode's disk chunk by chunk, so that only one is in memory, and verify its hash. Each chunk is checked
         against the grant and the disk limit before it is written, whatever size the sender has announced."""
         session, sha256 = _object_in(key)
@@ -146,8 +142,7 @@ class SnapshotStore:
                 size += len(chunk)
                 if size > self._limits.object_bytes:
                     raise InvalidData(f"{key} has more than {self._limits.object_bytes} bytes, which is the limit")
-                if grant is not None:
-                    self._access.count(grant, sha256, size)
+                self._access.count(grant, sha256, size)
                 await self._down.take(len(chunk))
                 await on_disk(append, file, chunk)
             if digest.hexdigest() != sha256:
