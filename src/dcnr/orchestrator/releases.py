@@ -205,12 +205,6 @@ class StoredReleases:
         """Appends an entry to the release log; ``False`` = another orchestrator won the race, and its entry was applied instead."""
         return await self._shared_log.append(json_bytes({"do": do, **values}))
 
-    async def pin(self, id: str) -> None:
-        """Keeps version 0.3 from deleting a release with which a session on an int8 base begins. It cannot read such a session, but it
-        takes this entry for an adapter of the release, and its refusal shows the first 12 characters of the adapter's id."""
-        while id not in self.state.pinned:
-            await self.append("add", release=f"int8-session-{id}", base=id, unix_s=0.0, pin=True)
-
     # --- names for people -----------------------------------------------------------------------------------
 
     def model_of(self, id: str) -> str:

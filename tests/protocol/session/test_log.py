@@ -69,11 +69,12 @@ def test_reading_may_start_at_an_entry_that_sums_up() -> None:
         add_up([entries[2]])
 
 
-def test_orchestrators_of_the_first_release_cannot_read_a_state_with_extensions() -> None:
-    """They need its key ``state``."""
+def test_a_state_with_extensions_is_read_in_both_stored_forms() -> None:
     extended = SessionState(status="running", extensions=(Extension(steps=5, learning_rate=0.1),))
-    assert SessionState().to_json().keys() - extended.to_json().keys() == {"state"}
-    assert add_up([entry(1, Kind.ACQUIRE, {"folded": extended.to_json()})]).extensions == extended.extensions
+    flat, nested = extended.to_json(), extended.to_json()
+    nested["extended"] = {key: nested.pop(key) for key in ("state", "extensions")}
+    for folded in (flat, nested):
+        assert add_up([entry(1, Kind.ACQUIRE, {"folded": folded})]).extensions == extended.extensions
 
 
 def test_after_wrong_results_nothing_counts_that_follows_from_them_until_the_next_placement() -> None:

@@ -101,9 +101,6 @@ class Creation:
         targets = await load_targets(effects, reading(model, recipe.columns), record)
         await self._check_room(model, run, record)
         await self._copy_source(record)
-        release = release_in(record.init)
-        if recipe.int8_base and release:
-            await self._releases.pin(release)
 
         def late(reason: str) -> None:
             text = f"session {record.id} starts as soon as the store accepts its record: {reason}"

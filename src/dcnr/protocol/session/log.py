@@ -299,15 +299,13 @@ class SessionState:
             **({"contributed": True} if self.data_parallel else {}),
             **({"audits": self.audits.to_json()} if self.audits != AuditFacts() else {}),
         }
-        if not self.extensions:
-            return value
-        # Orchestrators of the first release would ignore the extensions. Without ``state`` here, they refuse to read this.
-        extended = {"state": value.pop("state"), "extensions": [e.to_json() for e in self.extensions]}
-        return {**value, "extended": extended}
+        if self.extensions:
+            value["extensions"] = [extension.to_json() for extension in self.extensions]
+        return value
 
 
 def _from_json(value: Mapping[str, Any], before: SessionState) -> SessionState:
-    value = {**value, **value.get("extended", {})}
+    value = {**value, **value.get("extended", {})}  # Stored entries may have `state` and `extensions` in there.
     return replace(
         before,
         status=str(value["state"]),

@@ -123,7 +123,7 @@ class Release:
 
     @property
     def format(self) -> int:
-        """2 for an adapter, so that version 0.2.0 refuses it: that version ignores unknown rewrites, and would use the base. Otherwise 1."""
+        """The format of the stored description: 2 for an adapter, otherwise 1."""
         return 2 if any(map(is_lora, self.rewrites)) else 1
 
     @property
@@ -338,8 +338,6 @@ class Releases:
         """Ids of the releases that were rolled back, and have not been promoted since."""
         self.switches: list[Switch] = []
         """The promotions and rollbacks whose time is known, the oldest first."""
-        self.pinned: set[str] = set()
-        """Ids of the releases that older versions refuse to delete."""
         self.unchecked: dict[str, list[UncheckedSteps]] = {}
         """The unchecked steps by release id, and by the manifest of each checkpoint with which another session has begun."""
         self.copied: dict[str, CopiedCheckpoint] = {}
@@ -371,7 +369,7 @@ class Releases:
             do, release, model = value["do"], value.get("release", ""), value.get("model", "")
             match do:
                 case "add" if value.get("pin"):
-                    self.pinned.add(value["base"])
+                    pass  # Stored logs have such entries, which name no release.
                 case "add":
                     self.known.setdefault(release, float(value["unix_s"]))
                     self.deleted.discard(release)

@@ -92,8 +92,6 @@ class Promotion:
                 name = self._releases.described[id].name if id in self._releases.described else ""
                 withdrawn = {"release": id, "release_name": name, "model": model}
                 self._effects.emit("release_rolled_back", None, with_model_name(withdrawn, self._releases.model_of(id)))
-                if current and state.current == current:  # Older orchestrators ignore the entry's `current`.
-                    await self._releases.append("promote", release=current, model=state.model_with(current))
                 return logged
         return unneeded_rollback(state, id)
 
@@ -140,7 +138,7 @@ class Promotion:
         """Before the only promoted release of a model is rolled back, promote the release from which it was trained. Returns whether
         the rollback can be appended now; ``False`` = the log has changed, so the decision is taken again.
 
-        Ordinary ``promote`` entries are used, so that older orchestrators agree, and a release is current after each of them.
+        It takes ordinary ``promote`` entries, after each of which a release is current.
         """
         try:
             base = self._replacement(id)
