@@ -167,8 +167,8 @@ class Model:
                     logprobs=tuple(logprobs_of(token, top) for token in some) if top >= 0 else (),
                     finish="" if not last else STOP if some[-1] == self.end else LENGTH,
                     cached=3 if start == 0 else 0,
-                    drafted=2 if last else 0,
-                    accepted=1 if last else 0,
+                    newly_drafted=2 if last else 0,
+                    newly_accepted=1 if last else 0,
                     untrusted_peer=self.untrusted_peer,
                 )
                 if self.go_on is not None:

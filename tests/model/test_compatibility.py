@@ -14,13 +14,14 @@ from dcnr.model.compatibility import announced, catalogue_digest, needed, offere
 from dcnr.model.graph import ConfigValue
 from dcnr.model.model import Model
 from dcnr.model.node_type import Key, NodeType
+from dcnr.model.released import RELEASED, RELEASED_TYPES
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.types import CATALOGUE, register
 from tests.model.graphs import cost, edge, entry, network, node
 from tests.released import CATALOGUE as FIRST
 
-OLD = announced(FIRST, ())
-"""What such a PNode has."""
+OLD = announced(FIRST, [f"{name} {RELEASED[name]['revision']}" for name in RELEASED_TYPES])
+"""What a PNode has that knows nothing but the released types."""
 
 
 def add(*kinds: NodeType) -> None:
@@ -100,7 +101,7 @@ def test_a_session_stays_at_the_revisions_that_it_began_with() -> None:
     assert fits(found, record, OLD)
     assert not fits(found, record, me())
     assert fits(other, record, me()), "it has no relu"
-    assert catalogue_digest() != FIRST, "an orchestrator of the first release compares nothing else"
+    assert catalogue_digest() != FIRST
     anew = recorded((found,))
     assert fits(found, anew, me())
     assert required((found,), *anew) - before == {"relu 2"}
@@ -175,25 +176,23 @@ def test_types_of_packages_are_compared_by_their_networks_alone() -> None:
     assert len({FIRST, of_one, of_both}) == 3
     for catalogue in (of_one, of_both):
         # A record of the first release, whose orchestrator had one package or both.
-        for pnode in (one, both, announced(of_one, ()), announced(of_both, ())):
+        for pnode in (one, both):
             assert fits(cubes, (catalogue, ()), pnode)
             assert fits(plain, (catalogue, ()), pnode)
         assert fits(plain, (catalogue, ()), OLD)
         assert not fits(cubes, (catalogue, ()), OLD)
     assert recorded((cubes,)) == (of_one, ()), "the other package may be upgraded or removed"
-    assert recorded((plain,)) == (of_both, ()), "which PNodes of the first release have"
+    assert recorded((plain,)) == (of_both, ())
 
 
 def test_another_version_of_a_package_is_another_type() -> None:
     register([later("cube", package=CUBES)])
     old, record = me(), recorded((a_network("cube"),))
-    of_old = announced(catalogue_digest(), ())
     del types._types["cube"], types._by_any_name["cube"]
     register([later("cube", package="cubes 2.0")])
     found = a_network("cube")
     assert not fits(found, record, me())
     assert fits(found, record, old), "who says the same digest has what the digest covers"
-    assert fits(found, record, of_old)
     assert fits(a_network(), record, me())
 
 
@@ -215,6 +214,6 @@ def test_a_type_that_is_added_takes_no_name_from_a_package() -> None:
 
 
 def test_a_pnode_with_an_unknown_package_has_all_others() -> None:
-    assert fits(a_network(), (FIRST, ()), announced("e" * 64, ()))
+    assert fits(a_network(), (FIRST, ()), announced("e" * 64, offered()))
     assert fits(a_network(), ("e" * 64, ()), OLD)
     assert announced("", ()) == frozenset()

@@ -9,7 +9,7 @@ import pytest
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.run import dataset
 from dcnr.ids import SessionId, Sha256
-from dcnr.model.compatibility import catalogue_digest
+from dcnr.model.compatibility import catalogue_digest, offered
 from dcnr.model.recipe.origin import Origin, OriginFile
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.orchestrator.placement.problem import Placement, Problem
@@ -54,7 +54,7 @@ def test_a_move_to_another_class_loses_it() -> None:
 def test_admission_and_placement_know_the_node_types_of_session_and_pnodes() -> None:
     stage = a_stage(("a", "a"))
     one, other = stage.pnodes
-    one.capabilities = replace(one.capabilities, catalogue=catalogue_digest())  # Of the first release.
+    one.capabilities = replace(one.capabilities, catalogue=catalogue_digest(), node_types=offered())
     other.capabilities = replace(other.capabilities, catalogue="other", node_types=("cube 1",))
     asked: list[Problem] = []
 

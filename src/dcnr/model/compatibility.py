@@ -3,8 +3,8 @@
 ``linear 1`` is a type with its revision, ``prelu 1 of dcnr-prelu 1.0`` a type of a package. A config key or choice that DCNR's first
 release lacks is a capability too, which only models that use it need: ``linear.rank``, or ``*.optimizer=lion`` for a key of all nodes.
 
-Records and PNodes of the first release have only one digest of the whole catalogue. It stands for the types in :mod:`.released` and the
-packages installed with them. Sessions that this release can compute are still recorded so, to stay readable for its orchestrators.
+A record without a list of capabilities has only one digest of the whole catalogue. It stands for the types in
+:mod:`.released` and the packages installed with them. That form is part of the ids under which releases are served.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from dcnr.model.types import CATALOGUE, COMMON_KEYS
 _PACKAGES_MOST: Final = 8
 """Most installed node type packages for which every subset is hashed to find those behind a catalogue digest: 256 digests take 0.05 s."""
 _TIED_NORM: Final = "rmsnorm.shared_weight_alias"
-"""The capability to tie the gains of ``rmsnorm`` nodes. Older PNodes announce the key for all types, but refuse it for this one."""
+"""The capability to tie the gains of ``rmsnorm`` nodes. Stored records name it beside the key of all types."""
 
 
 # --- capabilities ------------------------------------------------------------------------------------------
@@ -109,9 +109,9 @@ def needed(networks: Iterable[Model]) -> frozenset[str]:
 
 
 def catalogue_digest(packages: Iterable[str] | None = None) -> str:
-    """Returns the hash of the node types by which DCNR's first release checks compatibility, with those of ``packages`` (default: all).
+    """Returns the hash of the released node types, with those of ``packages`` (default: all).
 
-    It changes as soon as one of that release's types has another revision here.
+    It changes as soon as one of the released types has another revision here.
     """
     current = {name: CATALOGUE[name].revision for name in RELEASED_TYPES}
     return _digest(_packages() if packages is None else packages, current)
@@ -166,7 +166,7 @@ def _covered(catalogue: str, installed: tuple[str, ...]) -> frozenset[str]:
 def recorded(networks: Iterable[Model]) -> tuple[str, tuple[str, ...]]:
     """Returns a new session's node type requirements for its record: a hash, and a list only if DCNR's first release cannot run the models.
 
-    The hash covers the packages that the models use, or all if they use none, which is what PNodes of the first release announce.
+    The hash covers the packages that the models use, or all if they use none.
     """
     needs = needed(networks)
     packages = {package for package in _packages() if any(item.endswith(f" of {package}") for item in needs)}
@@ -195,12 +195,5 @@ def required(networks: Iterable[Model], catalogue: str, node_types: Iterable[str
 
 
 def announced(catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
-    """Returns the node types and config keys that a PNode supports, from the hash and the list that it announced; empty = neither was."""
-    if not catalogue:
-        return frozenset(node_types)
-    listed = set(node_types)
-    if not listed:
-        covered = _covered(catalogue, _packages())
-        listed = {item for kind in CATALOGUE.values() if kind.package in covered for item in _capabilities(kind)}
-        listed |= _RELEASED_REVISIONS
-    return frozenset({catalogue, *listed})
+    """Returns what a PNode has of all that :func:`required` can ask for: its hash and its list; empty = it sent neither."""
+    return frozenset((catalogue, *node_types) if catalogue else node_types)

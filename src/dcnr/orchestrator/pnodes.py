@@ -432,8 +432,7 @@ class PNodes:
         """Asks the PNodes to upload states that the store has lost. States are named by their hashes, so anybody may send them."""
         session = self.sessions.find(message.session).id
         token = self.effects.token(f"objects/{session}/write")
-        # PNodes of the first release, which have no node types, would close the link.
-        asked = [peer for peer, node in self.effects.nodes.items() if node.usable and node.capabilities.node_types]
+        asked = [peer for peer, node in self.effects.nodes.items() if node.usable]
         for peer in asked:
             self.effects.send(peer, m.RecallStates(session=session, objects=message.objects, token=token))
         return m.Recalling(pnodes=len(asked))

@@ -1,7 +1,7 @@
 """Brings the weights of releases into this PNode's cache before they are read, and says which cached objects are in use.
 
 A download of weights is held back here while its pieces come from other PNodes, as an orchestrator orders (:mod:`dcnr.protocol.messages.passing`).
-Then it goes on, and finds its object in the home. If that is not possible (an older orchestrator, a checkpoint that is no release, a
+Then it goes on, and finds its object in the home. If that is not possible (a checkpoint that is no release, a
 damaged file), it goes on too, and gets the whole object from the data service. An object that all its users read
 through a packed file is not needed while that file exists.
 """
@@ -203,13 +203,10 @@ class WeightCache:
     # --- orchestrators --------------------------------------------------------------------------------------
 
     def link_up(self, event: LinkUp) -> None:
-        if event.passes_weights and event.registered:
+        if event.registered:
             self._trackers[event.peer] = True
             if self._cached or self._waiting:
                 self._report(event.peer)
-        elif event.registered and self._trackers.pop(event.peer, None) is not None:  # It was downgraded.
-            for sha256 in self._wanted_from(event.peer):
-                self._give_up(sha256)
 
     def link_down(self, peer: PeerId) -> None:
         """Downloads go on. Their users wait for the next link, until another owner adopts them or their leases expire."""

@@ -51,7 +51,7 @@ class Club(Driver):
         slowed = replace(LIMITS, **{name: 30 * getattr(LIMITS, name) for name in SLOW} | limits)
         conditions = Conditions(limits=slowed, latency_us=(10_000, 40_000), store_delay_us=(1_000, 5_000))
         super().__init__(conditions, seed=1, planner=lambda problem: "")
-        self.sizes, self.old = sizes, False
+        self.sizes = sizes
         self.lines_of = SharedBandwidth(self, 100_000)
         self.data = ThrottledDataService(self, self.store, self.network, {}, self.lines_of)
         self.served: dict[tuple[str, str], float] = {}
@@ -133,8 +133,6 @@ class Club(Driver):
     def deliver(self, process: Process, event: e.Event) -> None:
         if process.machine is None:
             return
-        if isinstance(event, e.LinkUp) and self.old:
-            event = replace(event, passes_weights=False)
         if isinstance(event, e.Received):
             self.heard[type(event.message)] += 1
         effects = process.machine.handle(e.Instant(self.local_s(process)), event)

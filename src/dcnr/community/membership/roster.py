@@ -89,7 +89,7 @@ class Node:
     packed: tuple[m.PackedWeights, ...] = ()
     """The packed int8 weights that are reserved on the PNode, from its newest heartbeat."""
     budget: tuple[m.MemoryGrant, ...] = ()
-    """The division of the PNode's memory, from its newest heartbeat; empty if it has no work, or is older."""
+    """The division of the PNode's memory, from its newest heartbeat; empty if it has no work."""
     speeds: dict[str, float] = field(default_factory=dict)
     """Measured decode speed of a single request in tokens/s, by model and precision."""
     prefill_speeds: dict[str, float] = field(default_factory=dict)
@@ -401,17 +401,15 @@ class Roster(dict[PeerId, Node]):
 
 def packed_bytes(node: Node | m.NodeInfo, network: NetworkId, ignored: Collection[str | None], digest: str = "") -> int:
     """Bytes of a model's packed weights that sessions and replicas, except the ``ignored`` ones, have reserved on a PNode. Without
-    their ``digest``, or on an older PNode, they may be those of another release, which only the PNode notices."""
+    their ``digest``, they may be those of another release, which only the PNode notices."""
     files = (each for each in node.packed if each.network == network and each.user not in ignored)
-    return max((file.size_bytes for file in files if not digest or file.digest in ("", digest)), default=0)
+    return max((file.size_bytes for file in files if not digest or file.digest == digest), default=0)
 
 
 def reclaimable_bytes(node: Node | m.NodeInfo, int8_base: NetworkId | None, session: SessionId | None) -> int:
     """The reserved bytes of a PNode that training can use: spare KV caches, and the packed weights of its ``int8_base``."""
     spare_bytes = sum(state.spare_bytes for state in node.servings)
-    if int8_base is not None:
-        return packed_bytes(node, int8_base, [session]) + spare_bytes
-    return spare_bytes if node.budget else 0
+    return spare_bytes if int8_base is None else packed_bytes(node, int8_base, [session]) + spare_bytes
 
 
 def unfit(message: m.Register, limits: Limits) -> m.Refusal | None:

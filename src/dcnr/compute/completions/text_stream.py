@@ -146,10 +146,8 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
     text = _CompletionText(model.tokenizer, stop_tokens, params)
     chunks = model.stream(replace(params, stop_tokens=stop_tokens))
     held: list[ScoredToken] = []  # Logprobs are sent with the text of their tokens.
-    has_increments = False  # An older PNode only reports the totals of its drafts, in the last chunk.
     async with aclosing(chunks):
         async for chunk in chunks:
-            has_increments = has_increments or chunk.newly_drafted > 0
             parts, count, reasoning_tokens = list[Parsed](), 0, 0
             for count, token in enumerate(chunk.tokens, 1):
                 if chunk.logprobs:
@@ -175,8 +173,8 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
                 token_ids=chunk.tokens[:count],
                 reasoning_tokens=reasoning_tokens,
                 cached=chunk.cached,
-                drafted=chunk.newly_drafted if has_increments else chunk.drafted,
-                accepted=chunk.newly_accepted if has_increments else chunk.accepted,
+                drafted=chunk.newly_drafted,
+                accepted=chunk.newly_accepted,
                 fingerprint=chunk.fingerprint,
                 peer=chunk.peer,
                 untrusted=frozenset((chunk.untrusted_peer, *chunk.later_stages) if chunk.untrusted_peer else ()),

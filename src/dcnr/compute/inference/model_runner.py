@@ -192,9 +192,7 @@ def load(
         precision=precision,
         backend=backend,
         slots=_slots_for(most_kv_tokens, stateful=stateful),
-        # An older first stage miscounts the slots that it takes over. Pages that are never used take no memory.
-        # A signing one is not that old, but could fill them on purpose.
-        kv_tokens=2 * kv_tokens if stage and not settings.get("pipeline") else most_kv_tokens,
+        kv_tokens=most_kv_tokens,
         packed=stored.packed_file(vnodes),
         on_progress=on_progress,
     )

@@ -316,5 +316,4 @@ def link_up(other: Process, life: int) -> LinkUp:
         incarnation=incarnation,
         role=role,
         address=other.address,
-        passes_weights=role == "orchestrator",
     )

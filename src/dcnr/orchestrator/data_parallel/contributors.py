@@ -101,8 +101,8 @@ def obstacle(session: TrainingView, peer: PeerId, node: Node) -> str:
     if lacks_torch(session.model, node.capabilities):
         return NO_TORCH
     if not offered.contributing_class and not offered.portable_class:
-        return "it cannot compute complete models, or is too old"
-    # With an int8 base, another numeric class means an older version.
+        return "it cannot compute complete models"
+    # With an int8 base, another numeric class means that the native kernels are missing.
     if class_of(session, node) or session.model.int8_base:
         return missing_software(session, node)
     return _other_class(session, offered)
@@ -119,8 +119,6 @@ def _other_class(session: TrainingView, offered: m.Capabilities) -> str:
     needed = [each for each in libraries if _is_requirement(each) and each not in offered.libraries]
     if system := other_system(session, offered):
         text = system
-    elif portable and not offered.libraries:
-        text += "; upgrade DCNR, which then offers the session's portable kernels"
     elif portable and offered.portable_class and needed:
         # Without the index, pip installs the CUDA build.
         index = {"torch": "" if offered.accelerator else f" --index-url {TORCH_CPU_INDEX}"}

@@ -72,11 +72,8 @@ class ReplicaNeeds:
 
     def free_on(self, node: Node, effects: Effects) -> int:
         """The memory that a PNode has for the replica, including a process or packed weights that it would share."""
-        if sharing := self.sharing_on(node):
-            process_bytes = self.memory.fixed + self.memory.least
-            if not node.budget:  # Older PNodes only shrink the cache of the process that gets the adapter.
-                process_bytes += sum(state.spare_bytes for state in sharing)
-            return room_on(node, effects, self.serving) + process_bytes
+        if self.sharing_on(node):
+            return room_on(node, effects, self.serving) + self.memory.fixed + self.memory.least
         # Other replicas of the model have other weights.
         replicas = [state.serving for state in node.servings]
         mapped = packed_bytes(node, self.network, replicas, self.packed) if self.base else 0
@@ -109,7 +106,7 @@ def room_on(node: Node, effects: Effects, serving: str) -> int:
             continue
         if effects.may_preempt(state):
             room_bytes += state.reserved_bytes
-        elif node.budget:
+        else:
             room_bytes += state.spare_bytes
     return room_bytes
 

@@ -177,7 +177,7 @@ class SpeedSplit:
         if any(gpu and gpu.serving_class for gpu in (spare.gpu(effects) for spare in spares)):
             return "a GPU serves it"
         if not any(spare.state and spare.state.prefill_per_s for spare in spares):
-            return "the PNodes with whole replicas are too old to measure prefill, upgrade them"
+            return "the whole replicas have not reported their prefill speed yet"
         if batch_job or effects.now - self._no_queue_at >= effects.limits.rebalance_every_s:
             return "requests are queued, and whole replicas have more throughput"
         return "a training session waits for PNodes" if "waiting" in effects.session_states().values() else ""

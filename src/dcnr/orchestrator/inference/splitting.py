@@ -296,11 +296,7 @@ def stage_rooms(
     """The memory that each suitable PNode has for a stage, without the overhead of its process, once the leases ``ending`` are over."""
     return {
         peer: room_on(node, effects, need.serving)
-        + sum(
-            state.reserved_bytes - (state.spare_bytes if node.budget else 0)
-            for state in node.servings
-            if state.serving in ending
-        )
+        + sum(state.reserved_bytes - state.spare_bytes for state in node.servings if state.serving in ending)
         - effects.limits.serving_overhead_bytes
         for peer, node in effects.nodes.items()
         if node.usable and peer not in omitted and not unfit(need, effects, node, trusted=trusted)

@@ -16,22 +16,17 @@ Key = tuple[int, int]
 
 
 class OpenMicrobatches:
-    """Sends ``OpenMicrobatch`` to the hosts of inputs and losses, and resends it on a new link until the microbatch is done.
-
-    Hosts of older versions acknowledge the message, which ends the resending.
-    """
+    """Sends ``OpenMicrobatch`` to the hosts of inputs and losses, and resends it on a new link until the microbatch is done."""
 
     def __init__(self, effects: Effects, id: SessionId, batches: Batches) -> None:
         self._effects, self._id, self._batches = effects, id, batches
         self._columns = _needed_columns(batches.model)
         self._opened: dict[Key, dict[PeerId, m.OpenMicrobatch]] = {}
-        self._waiting: dict[Key, set[PeerId]] = {}
 
     def open(self, state: SessionState, step: int, microbatch: int, *, done_step: int) -> None:
         """Start a microbatch in the pipeline: send references to its examples to the hosts of the model's inputs and losses."""
         messages = self.messages(state, step, microbatch, done_step=done_step)
         self._opened[(step, microbatch)] = messages
-        self._waiting[(step, microbatch)] = set(messages)
         for peer, message in messages.items():
             self._effects.send(peer, message)
 
@@ -64,29 +59,23 @@ class OpenMicrobatches:
         }
 
     def answered(self, peer: PeerId, answer: m.TaskAnswer) -> None:
-        waiting = self._waiting.get((answer.step, answer.microbatch))
-        if waiting is None:
-            return
-        if answer.accepted:
-            waiting.discard(peer)
-        else:
+        if not answer.accepted and (answer.step, answer.microbatch) in self._opened:
             self._effects.emit("task_refused", self._id, {"peer": peer, "reason": answer.reason})
 
     def keep_only(self, still_open: Collection[tuple[int, int]]) -> None:
         """Forget the finished microbatches. A host that got one again would take it for a new one, which never ends."""
         for key in self._opened.keys() - still_open:
-            del self._opened[key], self._waiting[key]
+            del self._opened[key]
 
     def repeat_to(self, peer: PeerId) -> None:
-        """Resend the unacknowledged open microbatches on a host's new link."""
-        for key, messages in self._opened.items():
-            if peer in messages and peer in self._waiting[key]:
+        """Resend the open microbatches on a host's new link."""
+        for messages in self._opened.values():
+            if peer in messages:
                 self._effects.send(peer, messages[peer])
 
     def clear(self) -> None:
         """Forget all open microbatches, because the placement has changed or ended."""
         self._opened = {}
-        self._waiting = {}
 
 
 def _needed_columns(model: Model) -> dict[VNodeId, tuple[str, ...]]:

@@ -189,8 +189,7 @@ def _load_torch(kernels: str, home: Path, device: list[str]) -> tuple[TensorBack
     from dcnr.compute.training import environment
 
     environment.prepare(1, portable=kernels.startswith(PORTABLE), forked=True)
-    # A PNode of version 0.2 that was upgraded while it runs names no device, and means its own revision.
-    if kernels == environment.FIRST_PORTABLE or (kernels == PORTABLE and not device):
+    if kernels == environment.FIRST_PORTABLE:
         environment.downgrade_portable()
     from dcnr.compute.training.backend import TorchBackend
     from dcnr.pnode.process.gpu import GpuProcess

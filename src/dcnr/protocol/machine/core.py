@@ -72,8 +72,6 @@ class LinkUp(Event):
     address: str
     registered: bool = True
     """Whether the PNode has registered at the peer. ``False`` if an orchestrator has dialed a PNode that has not registered there yet."""
-    passes_weights: bool = False
-    """Whether the peer is an orchestrator that has announced ``Registered.passes_weights``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

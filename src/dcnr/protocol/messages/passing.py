@@ -1,7 +1,7 @@
 """Peer-to-peer distribution of the weights of releases.
 
 Objects are cut into *pieces*. An orchestrator tracks which PNode has which piece, and orders every download, with the hash that the bytes
-must have. PNodes send these messages only to orchestrators that have announced ``Registered.passes_weights``.
+must have.
 """
 
 from __future__ import annotations

@@ -45,16 +45,16 @@ class Capabilities(Message):
     accelerator: str = ""
     """Name of the GPU that has passed its self-test for training; '' = there is none."""
     catalogue: str = ""
-    """Digest of the PNode's node types as the first release computes it: orchestrators of that release compare it."""
+    """Digest of the PNode's node types, which a session needs if its record names a package only by that digest."""
     hostname: str = ""
     node_types: tuple[str, ...] = ()
-    """Compatibility tags of the PNode's node types (:mod:`dcnr.model.compatibility`); empty = a PNode of the first release."""
+    """Compatibility tags of the PNode's node types (:mod:`dcnr.model.compatibility`)."""
     features: tuple[str, ...] = ()
     """Entries of ``dcnr.model.recipe.recipe.FEATURES`` that the PNode supports."""
     data_from: tuple[str, ...] = ()
     """Web servers from which the PNode reads remote tables directly, as ``HOST`` or ``HOST:PORT``."""
     name: str = ""
-    """Display name chosen by the volunteer (:mod:`dcnr.community.membership.names`); '' = none was chosen, or the PNode is too old to send it."""
+    """Display name chosen by the volunteer (:mod:`dcnr.community.membership.names`); '' = none was chosen."""
     contributing_class: str = ""
     """Numeric class of the PNode's worker process for data-parallel training; '' = the PNode cannot contribute."""
     upload_limit_bytes_per_s: float = 0.0
@@ -120,7 +120,7 @@ class Registered(Message):
     """Descriptor of the orchestrator."""
     heartbeat_interval_s: float
     passes_weights: bool = False
-    """Whether the orchestrator understands :mod:`dcnr.protocol.messages.passing`. An older one would close the link."""
+    """Always true. PNodes of 0.6.0 otherwise send nothing of :mod:`dcnr.protocol.messages.passing`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -89,8 +89,6 @@ class Driver:
         """The last known address of each orchestrator that this process has registered at or had a connection to."""
         self._direct: dict[PeerId, str] = {}
         """The address without a relay at which each orchestrator has accepted a registration, until one fails there."""
-        self._passing: dict[PeerId, bool] = {}
-        """Each orchestrator's ``Registered.passes_weights``."""
         self._linked: dict[PeerId, e.LinkUp] = {}
         self._dialing: dict[PeerId, list[tuple[PeerId, str]]] = {}
         """Per orchestrator being connected to, the (peer id, address) of each ``Dial`` effect that waits for the outcome; the id may be ''."""
@@ -208,7 +206,6 @@ class Driver:
             role=role,
             address=address,
             registered=registered,
-            passes_weights=self._passing.get(peer, False),
         )
         self._linked[peer] = up
         if role == "orchestrator":
@@ -381,7 +378,7 @@ class Driver:
                 self._direct = {known: at for known, at in self._direct.items() if at != address}
                 continue
             orchestrator = reply.descriptor.peer
-            self._orchestrators[orchestrator], self._passing[orchestrator] = address, reply.passes_weights
+            self._orchestrators[orchestrator] = address
             if "/" not in address:
                 self._direct[orchestrator] = address
             if peer not in ("", orchestrator):
@@ -389,9 +386,7 @@ class Driver:
                 self.post(e.LinkDown(peer=peer, reason=reason))
             elif orchestrator in self._linked:
                 # The link to this orchestrator is already open; every attempt must end in LinkUp or LinkDown.
-                up = self._linked[orchestrator] = replace(
-                    self._linked[orchestrator], address=address, registered=True, passes_weights=reply.passes_weights
-                )
+                up = self._linked[orchestrator] = replace(self._linked[orchestrator], address=address, registered=True)
                 self.joined.set()
                 self.post(up)
                 return

@@ -190,7 +190,7 @@ class AuditorSet:
         size_bytes = sum(node.reserved.values()) + self.effects.nodes.transient_bytes(node)
         for state in node.servings:
             if not state.serving.startswith(self.weights.id[:FINGERPRINT_DIGITS]):
-                size_bytes += state.reserved_bytes - (state.spare_bytes if node.budget else 0)
+                size_bytes += state.reserved_bytes - state.spare_bytes
         return size_bytes
 
     def shortfall(self, freed: Mapping[PeerId, int]) -> dict[PeerId, int]:

@@ -450,9 +450,7 @@ class ServingProcesses:
         """Checks that compiling a grammar cannot end the serving process, gives that process the tokenizer, and takes a grammar slot."""
         sha256 = Sha256(replica.model.tokenizer)
         if not sha256:
-            raise NotInThisVersion(
-                "a grammar needs a model with a tokenizer, and an orchestrator that is recent enough"
-            )
+            raise NotInThisVersion("a grammar needs a model with a tokenizer")
         if constraint.tokenizer != sha256:
             raise UsageError("the grammar is for another tokenizer than that of the model")
         await self._grammars.check(constraint.grammar, "grammar", {})
