@@ -93,7 +93,7 @@ def test_an_evaluation_tells_what_people_look_at(
 
 
 @pytest.mark.parametrize("known", [True, False])
-def test_a_validation_says_why_the_accuracy_is_missing(known: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_validation_shows_the_accuracy_if_the_model_has_one(known: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     figures: dict[str, Any] = {"accuracy": 0.5, "top_k": 3, "top_k_accuracy": 0.75} if known else {}
     found = Validation(session=SessionId("s"), step=5, loss=0.25, rows=8, perplexity=None, **figures)
     network = MagicMock()
@@ -103,7 +103,6 @@ def test_a_validation_says_why_the_accuracy_is_missing(known: bool, monkeypatch:
     network.__enter__.return_value.session.return_value.validate.assert_called_once_with(3)
     told = "  accuracy 50.00%  top-3 accuracy 75.00%" if known else ""
     assert result.stdout == f"step 5: validation loss 0.2500{told}  (8 rows)\n"
-    assert ("too old to count correct predictions" in result.stderr) is not known
 
 
 @pytest.mark.parametrize(("rows", "speed"), [(None, "100 tokens/s"), (20, "20 examples/s")])

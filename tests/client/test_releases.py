@@ -139,17 +139,6 @@ def test_a_rollback_names_the_release_that_it_leaves() -> None:
         ask(fake, lambda net: net.roll_back("other"))
 
 
-def test_the_last_release_is_promoted_again_if_an_older_orchestrator_has_rolled_it_back() -> None:
-    answers: dict[Any, Any] = {
-        m.ListReleases: m.ReleaseList(releases=(ENTRY,)),
-        m.RollBackModel: m.ReleaseList(releases=()),
-    }
-    fake = FakeNetwork(answers, streams=[[MADE]])
-    with pytest.raises(Refused, match="no release to return to"):
-        ask(fake, lambda net: net.roll_back("gpt"))
-    assert fake.asked[-1] == m.PromoteSession(session="", step=0, release=RELEASE.name)
-
-
 def test_an_orchestrator_of_an_earlier_version_has_no_releases() -> None:
     fake = FakeNetwork({m.ListReleases: Refused("the program at o:1 is not an orchestrator of this version")})
     assert ask(fake, lambda net: net.releases()) == ()

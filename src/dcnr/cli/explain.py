@@ -68,8 +68,6 @@ def explain(
                 explanation = model
             elif named:
                 raise pnode_argument.ambiguous(subject, named) from None
-            elif net.named_release(subject):  # An older orchestrator only explains the models that are in use.
-                raise UnknownName(f"no gateway or chat uses a model {subject!r}, and {error}") from None
             else:
                 raise UnknownName(f"there is no PNode, session or model {subject!r}, and {error}") from None
     data_parallel = explanation.pop("data_parallel", False)

@@ -285,8 +285,6 @@ def validate(
 
     with open_client(network) as net:
         result = net.session(session).validate(top_k or 0)
-    if top_k is not None and result.accuracy is None:
-        warn("the accuracy is unknown: the orchestrator or a PNode is too old to count correct predictions; upgrade it")
     if json:
         print_json(asdict(result))
         return

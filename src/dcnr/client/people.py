@@ -16,7 +16,7 @@ from dcnr.community.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
 from dcnr.community.people.erasure import Plan
 from dcnr.community.people.joining import DAY_S, DAYS, SECRET_BYTES, USES
 from dcnr.community.people.votes import QUOTA
-from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Refused, UnknownName, UsageError
+from dcnr.errors import DCNRError, NoCapacity, Refused, UnknownName, UsageError
 from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
 from dcnr.protocol.session.checkpoint import checkpoint_named
@@ -64,10 +64,7 @@ class PeopleRequests(DocumentRequests):
 
     async def server_urls(self) -> tuple[str, ...]:
         """In a community with several servers, the addresses of their gateways, whether they run or not."""
-        try:
-            return (await self.expect(m.ListPersonalKeys(), m.PersonList)).server_urls
-        except NotInThisVersion:
-            return ()
+        return (await self.expect(m.ListPersonalKeys(), m.PersonList)).server_urls
 
     async def announce_server(self, orchestrator: str, url: str) -> None:
         """Set the address of the gateway beside an orchestrator of the charter, given by its peer id, before that gateway runs."""
@@ -161,8 +158,7 @@ class PeopleRequests(DocumentRequests):
     async def check_vote(self, *, ballots: int = QUOTA) -> None:
         """Raise what :meth:`open_vote` would now raise for any candidate, before one is trained."""
         await self.release(CURRENT)
-        with suppress(UnknownName):  # An older orchestrator takes '' for a name, and only checks later.
-            await self.document(m.OpenVote(candidate="", quota=ballots))
+        await self.document(m.OpenVote(candidate="", quota=ballots))
 
     async def open_vote(
         self,
@@ -215,5 +211,5 @@ class PeopleRequests(DocumentRequests):
         return await self.document(m.GetTally(vote=vote, ballots=True))
 
     async def provenance(self, release: str) -> dict[str, Any]:
-        """What a release was made of, who has contributed to it, and its audits, validation losses and vote; empty if the orchestrator is older."""
+        """What a release was made of, who has contributed to it, and its audits, validation losses and vote; empty on a guest's machine."""
         return await self._provenance((await self.release(release)).id)

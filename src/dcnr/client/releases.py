@@ -149,7 +149,7 @@ class ReleaseRequests(Requests):
         if known is not None and there is not None and TOKENIZER_CONFIG in pretrained.generation:
             defaults = {key: value for key, value in pretrained.generation.items() if key != TOKENIZER_CONFIG}
             if (there.chat_template, there.generation) == (pretrained.chat_template, defaults):
-                return known  # Version 0.2.0 has imported the same model.
+                return known  # The same model, stored without the named tokens.
         release = Release(
             name=name,
             network=model.id,
@@ -252,12 +252,6 @@ class ReleaseRequests(Requests):
             if (info.promoted and model in names) or (info.current and model == CURRENT):
                 request = m.RollBackModel(model=names[0], release=info.id, force=force, across_models=model == CURRENT)
                 infos = (await self.expect(request, m.ReleaseList)).releases
-                if not infos and not force:  # An older orchestrator does not refuse.
-                    await self.promote(info.id)
-                    raise Refused(
-                        f"model {info.shown_model!r} has no release to return to, so {info.release.name!r} stays its current one: "
-                        "promote another one (`dcnr model promote RELEASE`)"
-                    )
                 if not infos:
                     return None
                 returned_to = info_of(infos[0])
@@ -306,7 +300,7 @@ class ReleaseRequests(Requests):
     async def _provenance(self, release: str) -> dict[str, Any]:
         try:
             return await self.document(m.GetProvenance(release=release))
-        except Refused:  # Older orchestrators have none.
+        except Refused:  # A guest's machine may read a public release, but not who has made it.
             return {}
 
     async def _session_weights(self, info: m.SessionInfo, step: int) -> AsyncWeights:

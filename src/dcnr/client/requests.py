@@ -24,7 +24,7 @@ from dcnr.compute.inference.detokenizer import Detokenizer, begins_text
 from dcnr.compute.inference.sampling_defaults import own_sampling
 from dcnr.compute.inference.special_tokens import end_tokens
 from dcnr.compute.inference.validation import fitting_tokens
-from dcnr.errors import DCNRError, InvalidData, NotFound, Refused, UnknownName, UsageError
+from dcnr.errors import DCNRError, InvalidData, NotFound, UnknownName, UsageError
 from dcnr.ids import DatasetId, NetworkId, PeerId, SessionId, Sha256
 from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.model.positions import declared_length
@@ -177,7 +177,7 @@ class Requests:
 
     async def memory_fit(self, *, model: str = "", session: str = "") -> m.Fit:
         """Whether the PNodes have the memory to serve ``model``, or to train ``session`` beside ``current``. The answer is empty for an
-        unknown name, for a model without replicas, and from an older orchestrator."""
+        unknown name, and for a model without replicas."""
         try:
             return await self.expect(m.CheckFit(model=model, session=session), m.Fit)
         except DCNRError:  # It is only advice. The request that it is about reports its own errors.
@@ -239,12 +239,8 @@ class Requests:
 
     async def releases(self) -> tuple[ReleaseInfo, ...]:
         """All releases, the oldest first."""
-        try:
-            return tuple(
-                map(info_of, (await self.expect(m.ListReleases(newest_format=FORMAT), m.ReleaseList)).releases)
-            )
-        except Refused:  # An orchestrator of an earlier version has none.
-            return ()
+        listed = await self.expect(m.ListReleases(newest_format=FORMAT), m.ReleaseList)
+        return tuple(map(info_of, listed.releases))
 
     async def release(self, name: str) -> ReleaseInfo:
         """Find a release by name, id or unique prefix of an id; ``current`` is the one that was promoted last.
@@ -259,7 +255,7 @@ class Requests:
         """Finds a release as :meth:`release` does, but returns ``None`` if there is none."""
         try:
             return await self.release(name)
-        except (UnknownName, Refused):  # See :meth:`releases`.
+        except UnknownName:
             return None
 
     async def events(self, after: int = 0, follow: bool = False) -> AsyncIterator[m.EventRecord]:

@@ -212,8 +212,7 @@ def check_network(given: str | None) -> Iterator[Check]:
         yield Check(name="network", found=str(error), fix=fix, fatal=bool(given or running_networks()))
         return
     yield Check(name="network", found=f"orchestrator {status.descriptor.peer[:12]} answers")
-    if status.unix_s:
-        yield check_clock(status.unix_s, before, after)
+    yield check_clock(status.unix_s, before, after)
     yield from check_routes(nodes)
     yield from check_pairs(nodes)
 

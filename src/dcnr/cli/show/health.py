@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from dcnr.base.platform.shell import quote
 from dcnr.cli.show import standbys
-from dcnr.cli.show.output import duration, print_table, printable, say, size, warn
+from dcnr.cli.show.output import duration, print_table, printable, say, size
 
 if TYPE_CHECKING:
     from dcnr.community.membership.health import Finding
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from dcnr.protocol.messages import DiskSpace, NodeInfo, Status
 
 UNKNOWN = "unknown"
-"""What is shown for the version or the disk of a machine that is too old to report them."""
+"""What is shown for the disk of a machine that has not reported it."""
 _NAMES_MOST = 5
 
 
@@ -35,13 +35,10 @@ def print_disks(nodes: Sequence[NodeInfo], names: Names) -> None:
             f"{size(info.disk.used_bytes)} of {size(info.disk.limit_bytes)}" if info.disk else UNKNOWN,
         )
         for info in nodes
-        if info.capabilities.version
     ]
     if rows:
         say("")
         print_table(("name", "version", "disk", "home"), rows)
-    if silent := [names.of(info.descriptor.peer) for info in nodes if not info.capabilities.version]:
-        warn(printable(f"Version and disk are unknown for {', '.join(silent)}: they or the orchestrator are older"))
 
 
 def warnings(status: Status, nodes: Sequence[NodeInfo] = (), servers: int = 1) -> list[str]:

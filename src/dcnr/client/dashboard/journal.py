@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, OrderedDict, deque
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
@@ -67,9 +67,11 @@ class Journal:
         self._rows: tuple[deque[tuple[str, dict[str, Any]]], ...] = deque(maxlen=most // 2), deque(maxlen=most // 2)
         self._incidents: deque[_Incident] = deque(maxlen=INCIDENTS)
 
-    def take(self, record: EventRecord, event: e.SessionEvent, source: str, contributors: Collection[str]) -> str:
-        """Adds an event that the orchestrator ``source`` has emitted. ``contributors``: the PNodes that have lately computed microbatches,
-        which older orchestrators do not say in their events. Returns the PNode with work whose loss the event reports, or ''."""
+    def take(self, record: EventRecord, event: e.SessionEvent, source: str) -> str:
+        """Adds an event that the orchestrator ``source`` has emitted.
+
+        Returns the PNode with work whose loss the event reports, or ''.
+        """
         if record.kind != e.StepDone.kind and self._is_repeated(record, source):
             return ""
         if record.kind not in _UNLISTED_KINDS:
@@ -79,7 +81,7 @@ class Journal:
             queue.append((next(self._numbers), record, level, text or record.kind))
         match event:
             case e.Other(name="pnode_gone", values={"peer": peer, "reason": reason} as values):
-                if values.get("contributed", peer in contributors):
+                if values.get("contributed"):
                     return self._begin(peer, record, reason, "Others compute its microbatches. Nothing was lost.").peer
             case e.Other(name="updater_lost" | "twin_replaced", values={"lost": peer, "by": by} as values):
                 rest = f"{by[:12]} has the same weights, and goes on" if by else "Another machine computes the same"

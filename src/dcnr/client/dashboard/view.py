@@ -36,7 +36,6 @@ class DashboardState:
         """Names of the shown sessions' datasets, by id."""
         self._journal = Journal(limits)
         self._colours: dict[str, int] = {}
-        self._contributors: set[str] = set()
 
     def sessions(self, infos: Sequence[m.SessionInfo]) -> None:
         """Updates the shown sessions from the list of all sessions, which has the newest one last."""
@@ -52,7 +51,7 @@ class DashboardState:
         event = parse(record.kind, record.data)
         if record.session in self.runs:
             self.runs[record.session].take(event, record.unix_s, logged=logged)
-        if source and (lost := self._journal.take(record, event, source, self._contributors)):
+        if source and (lost := self._journal.take(record, event, source)):
             for id, run in self.runs.items():
                 # The event of a lost contributor names no session.
                 if id == record.session or (not record.session and run.has_contributors):
@@ -109,10 +108,6 @@ class DashboardState:
         for peer, info in zip(peers, nodes, strict=True):
             row = rows[peer] = machine(info, self.runs, self.credits.get(peer))
             row |= {"colour": self._colours[peer], "why": names.in_text(row["why"])}
-            if row["state"] != "gone":  # The event of its loss may come later.
-                computes = any(one.computes for one in info.contributions)
-                (self._contributors.add if computes else self._contributors.discard)(peer)
-        self._contributors &= rows.keys()
         counts = Counter(row["name"] for row in rows.values())
         for peer, row in rows.items():
             if counts[row["name"]] > 1:

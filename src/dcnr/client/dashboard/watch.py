@@ -13,7 +13,7 @@ from dcnr.client.dashboard import details
 from dcnr.client.dashboard.runs import WatchedRun
 from dcnr.client.dashboard.view import DashboardState
 from dcnr.client.requests import Requests
-from dcnr.errors import DCNRError, Refused, Unreachable
+from dcnr.errors import DCNRError, Unreachable
 from dcnr.ids import Incarnation
 from dcnr.model.recipe.dataset import Manifest
 from dcnr.protocol import messages as m
@@ -145,8 +145,7 @@ class DashboardFeed:
         nodes = await client.nodes()
         if everything:
             view.releases = await client.releases()
-            with suppress(Refused):  # Older orchestrators have no credit.
-                view.credits = {one.peer: one for one in (await client.credit()).credits} if status.community else {}
+            view.credits = {one.peer: one for one in (await client.credit()).credits} if status.community else {}
         view.datasets = {
             id: view.datasets[id] if id in view.datasets else await self._dataset_name(id)
             for id in {run.info.dataset for run in view.runs.values()}

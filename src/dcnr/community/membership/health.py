@@ -48,7 +48,7 @@ class Finding:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Machine:
-    """A process of the network that has reported. An older version reports neither its ``version`` nor its ``disk``."""
+    """A process of the network that has reported."""
 
     role: str
     name: str
@@ -119,8 +119,6 @@ def machines(status: m.Status, nodes: Sequence[m.NodeInfo]) -> Iterator[Machine]
 def older(status: m.Status, nodes: Sequence[m.NodeInfo]) -> list[Machine]:
     """Returns the machines whose version is older than this program's, or than that of a trusted one."""
     known = list(machines(status, nodes))
-    if not status.version:  # An older orchestrator does not pass on the versions of the others.
-        return [machine for machine in known if machine.role == SERVER]
     newest = max(map(numbers, (VERSION, *(machine.version for machine in known if machine.is_trusted))))
     return [machine for machine in known if numbers(machine.version) < newest]
 
