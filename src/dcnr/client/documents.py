@@ -112,7 +112,7 @@ class DocumentRequests(ReleaseRequests):
         return hashes_in((await self.expect(m.ReadEncoderPiece(sha256=id), m.EncoderPiece)).data)
 
     async def check_encoder(self) -> None:
-        """Raise :class:`~dcnr.errors.Refused` if the caller is no producer, or the orchestrator is too old to store an encoder."""
+        """Raise :class:`~dcnr.errors.Refused` if the caller is no producer."""
         await self.document(m.AddEncoderPiece(sha256=sha256_of(b"")))
 
     async def set_encoder(self, file: Path | None, on_progress: Progress | None = None) -> str:
@@ -148,8 +148,7 @@ class DocumentRequests(ReleaseRequests):
     ) -> dict[str, Any]:
         """``remove``, ``reopen`` or ``delete`` an example or document, given by its id or number. ``private``: it is taken out
         like one that is rejected for private information. Returns the ``submission``, and the frozen ``datasets`` that still hold its text.
-        With the ``seen`` of a listing, the ``outcome`` is ``overtaken`` if what the action affects has changed since.
-        Raises :class:`~dcnr.errors.Refused` while an older orchestrator shares the store."""
+        With the ``seen`` of a listing, the ``outcome`` is ``overtaken`` if what the action affects has changed since."""
         return await self.document(
             m.ModerateSubmission(submission=str(submission), action=action, reason=reason, private=private, seen=seen)
         )

@@ -33,7 +33,7 @@ async def choose_generator(answers: Answers, *, tokens: int | None = None) -> Se
     try:
         model = await answers.model()
     except (NotInThisVersion, Refused):
-        # The model cannot use a KV cache, or the orchestrator is too old to have replicas.
+        # The model cannot use a KV cache, or this caller gets no replicas.
         return None
     return None if tokens is not None and (tokens > model.context or answers.reason) else model
 

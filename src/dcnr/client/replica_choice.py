@@ -202,7 +202,5 @@ def _with_constraints(replicas: Sequence[m.Replica]) -> list[m.Replica]:
     """The replicas that support this version's constraints. Raises :class:`NotInThisVersion` if none does."""
     capable = [replica for replica in replicas if CONSTRAINTS in replica.features]
     if replicas and not capable:
-        raise NotInThisVersion(
-            "structured output or logit_bias: the orchestrator or the PNodes that serve this model are too old for it"
-        )
+        raise NotInThisVersion("structured output or logit_bias: the PNodes that serve this model are too old for it")
     return capable

@@ -15,7 +15,6 @@ JOIN = "#join="
 def personal_links(key: str, base: str, gateways: Sequence[str]) -> list[str]:
     """Returns a person's link at the address ``base``, which names the community's other ``gateways``, and then one at each of those."""
     others = [url for url in dict.fromkeys(gateways) if url != base]
-    # The key comes first, where the pages of older gateways expect it.
     fragment = urlencode([("key", key), *(("standby", url) for url in others)], safe=":/")
     return [f"{base}/#{fragment}", *(f"{url}/#key={key}" for url in others)]
 

@@ -223,7 +223,7 @@ async def _announce(client: Requests, url: str, announcing: asyncio.Event, optio
         except (Unavailable, StoreUnavailable):
             await asyncio.sleep(client.limits.redial_most_s)
             continue
-        except DCNRError as error:  # Only producers may, and older orchestrators have no people.
+        except DCNRError as error:  # Only producers may.
             logger.info("personal links will not name this gateway: %s", error)
         return
 
@@ -233,7 +233,7 @@ async def _report_domain(client: Requests, certificate: ManagedCertificate, anno
     await announcing.wait()
     while True:
         certificate.changed.clear()
-        with suppress(DCNRError):  # The orchestrator may be away or older, and only takes reports of producers.
+        with suppress(DCNRError):  # The orchestrator may be away, and only takes reports of producers.
             await client.expect(m.ReportDomain(state=certificate.state), m.DomainState)
         with suppress(TimeoutError):
             async with asyncio.timeout(m.DOMAIN_REPORT_S):

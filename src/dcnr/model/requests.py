@@ -91,7 +91,6 @@ class Ask(Message):
     """Only requests with the same salt share entries of the prefix cache, whose hits would reveal what others have asked or were told.
     A full replica divides its batch equally among the salts."""
     constraint: Constraint | None = None
-    """PNodes of version 0.2.0 ignore it."""
     no_drafts: bool = False
     """Turns speculative decoding off, so that the timing does not depend on the text. It changes no token, so receipts omit it."""
     signed: bool = False

@@ -114,7 +114,7 @@ class SessionLog:
         return index
 
     async def update_audits(self, change: Callable[[AuditFacts], AuditFacts]) -> None:
-        """Logs a change of the audit facts. The entry is a ``Drop`` of no checkpoint, because older versions refuse unknown kinds."""
+        """Logs a change of the audit facts. The entry is a ``Drop`` of no checkpoint."""
         await self.written(Kind.DROP, lambda index: {"step": 0, "audits": change(self.state.audits).to_json()})
 
     async def acquire(self) -> LogIndex:

@@ -170,7 +170,7 @@ def _work_sentence(activity: Activity, status: Status | None, reason: str) -> st
     if status is None:
         return f"waiting: the orchestrator does not answer ({reason})"
     if status.idle:
-        # The reason is a text of the orchestrator, which may be older.
+        # The reason is a text of the orchestrator.
         # Each reason follows the name of a model or a session, which may have any words.
         words = " ".join(reason.rpartition("': ")[2] for reason in status.idle.split("; "))
         lacks_memory = "disk" not in words and any(word in words for word in (" memory", " free"))
@@ -178,7 +178,6 @@ def _work_sentence(activity: Activity, status: Status | None, reason: str) -> st
         return f"waiting: this machine is {status.idle}{offer if lacks_memory else ''}"
     if not status.sessions_running:
         return "waiting: the community trains nothing at the moment"
-    # Older orchestrators give no reason.
     return "waiting: the running sessions have enough machines, or need one with more memory or of another type"
 
 

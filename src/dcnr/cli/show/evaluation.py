@@ -127,7 +127,7 @@ def show_learned(net: Client, run: Run, network: str | None) -> None:
     except (DCNRError, KeyboardInterrupt):
         return
     voters = False
-    with suppress(DCNRError):  # Older orchestrators have no people.
+    with suppress(DCNRError):  # Only producers and governors may list people.
         voters = any(not one.unconfirmed for one in net.people()) and net.named_release(CURRENT) is not None
     where = f" --network {quote(network)}" if network else ""
     try:

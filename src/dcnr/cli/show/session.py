@@ -85,7 +85,7 @@ def audits_in_words(audits: dict[str, Any], nodes: Sequence[NodeInfo] = ()) -> d
         other_cause = "" if in_community else ", or the network has no community"
         return {"audits": f"none: no step is settled yet{other_cause}", **not_possible}
     counts = f"{audits['audited_steps']:,} audited of {audits['steps']:,} settled steps, counted for each PNode"
-    if not settled:  # The orchestrator is too old to say, or the session has returned to its beginning.
+    if not settled:  # The session has returned to its beginning.
         words = {"audits": f"{counts}; the session has {steps:,} steps"}
     else:
         share = audits["audited_steps"] / audits["steps"] * settled / steps

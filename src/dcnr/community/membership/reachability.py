@@ -179,7 +179,7 @@ class ReachabilityFacts:
     """The configured listen addresses, which are announced if nobody could be asked to dial back."""
     only_confirmed: bool
     """Whether a peer announces only addresses that a dial-back confirmed, if one was possible: in a community, others could be directed to
-    third parties. Without a community its configured ones follow, because peers of the first release know no others."""
+    third parties. Without a community its configured ones follow."""
     answers: tuple[DialBackResult, ...] = ()
     not_asked: str = ""
     """Why no other peer could be asked to test this one's reachability by connecting back to it, for the user."""

@@ -16,7 +16,7 @@ _CORRECTION, _PUBLIC = "correction", "public"
 _FOR_TRAINING = "for_training"
 """The kind of a correction that has passages, and that is never served."""
 _NO_ANSWER = "(This question is unanswered.)"
-"""The bad answer with which an unanswered question is stored, so that older versions can read it as an example."""
+"""The bad answer with which an unanswered question is stored, which gives it the form of an example."""
 
 
 def unanswered(question: str) -> RatedExample:

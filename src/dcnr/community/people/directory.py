@@ -65,7 +65,7 @@ class Person:
     renewed_by: str = ""
     """Id of the organizer who has made the present key, and so knows it; '' = no organizer has."""
     label: str = ""
-    """Id of the label that has the name; '' = an older version has written the name into the log, or it is erased."""
+    """Id of the label that has the name; '' = the log has the name itself, or it is erased."""
     erasure: str = ""
     """The stage of the person's erasure; '' = nobody wants one."""
     corrections_stay: bool = False
@@ -297,7 +297,7 @@ class Directory(LogState):
         for id, name in texts.items():
             if id in self.removed:
                 self.removed[id].name = name
-            else:  # An older version sees only the placeholder, and may have given the name away.
+            else:  # A stored entry without a label may have given the name away.
                 self.people[id].name = f"{name} {id[:_SUFFIX_DIGITS]}" if folded(name) in taken else name
                 taken.add(folded(name))
 
@@ -432,7 +432,7 @@ class Directory(LogState):
         )
         if person.label:
             self.unread[person.id] = person.label
-        else:  # Older versions may give away the names in labels, and version 0.4 those of unconfirmed people.
+        else:  # Stored entries may give away the names in labels, and those of unconfirmed people.
             for other in self.people.values():
                 is_hidden = other.label or (other.unconfirmed and not person.link)
                 if is_hidden and folded(other.name) == folded(person.name):

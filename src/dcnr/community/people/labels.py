@@ -1,7 +1,7 @@
 """Labels: the short personal texts of log entries, which are stored as objects of their own, because a log is never rewritten.
 
 They are the names of people and of uploaded files, and the reasons of reviews and moderation. The entry has the id of the object in its field
-``label``, and a placeholder where older versions expect the text. A random salt in the object keeps the id from confirming a guess.
+``label``, and a placeholder for the text. A random salt in the object keeps the id from confirming a guess.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def text_in(entry: Entry) -> str:
 
 
 def unlabeled(data: bytes) -> list[str]:
-    """Returns the ids of the people and the submissions whose personal texts a logged entry has itself, as older versions write them."""
+    """Returns the ids of the people and the submissions whose personal texts a logged entry has itself, without a label."""
     if b'"name"' not in data and b'"reason"' not in data:
         return []
     with suppress(*DAMAGED):

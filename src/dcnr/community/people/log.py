@@ -14,7 +14,7 @@ from dcnr.ids import is_sha256
 PREFIX = "people/"
 TEXTS = f"{PREFIX}texts/"
 DOCUMENTS = f"{PREFIX}documents/"
-"""Key prefix of the texts of documents. Under :data:`TEXTS`, an older orchestrator would delete them as texts without a log entry."""
+"""Key prefix of the texts of documents."""
 UNCONFIRMED_TEXTS = f"{PREFIX}unconfirmed/"
 """Key prefix of the texts that unconfirmed people have submitted, for the same reason."""
 TEXT_PREFIXES = TEXTS, DOCUMENTS, UNCONFIRMED_TEXTS

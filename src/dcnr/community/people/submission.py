@@ -93,7 +93,7 @@ class Submission:
         return max(by_charter, 1) if self.unconfirmed or is_revision else by_charter
 
     def shown_status(self) -> dict[str, Any]:
-        """Returns the status for a page. Older pages fail on one that they do not know, so that is the ``detail`` of one that they know."""
+        """Returns the status for a page. The HTTP API has a fixed set of them, so a finer one is the ``detail`` of one of those."""
         if self.status == UNANSWERED:
             return {"status": PENDING, UNANSWERED: True}
         if self.status in (REPLACED, OUTDATED):

@@ -123,7 +123,7 @@ class Submissions(LogState):
         self.lineages_named: dict[str, dict[str, None]] = {}
         """The lineages that have or had an official version with each name."""
         self.details: dict[str, Details] = {}
-        """The details of each document, by its id. They are not in ``Submission.document``, where older orchestrators refuse new fields."""
+        """The details of each document, by its id."""
         self.revision = 0
         """Hash of the set of approved documents: the exclusive or of the hashes of their ids and details."""
         self.encoder: str | None = None
@@ -484,7 +484,7 @@ class Submissions(LogState):
             self.revision ^= before ^ self._document_hash(id)
 
     def _document_hash(self, id: str) -> int:
-        """A document's part of the revision. Without details, it is the same as at an older orchestrator."""
+        """A document's part of the revision."""
         details = self.details[id].date + (" kept" if self.details[id].keeps_addressing else "")
         return int(hashlib.sha256(f"{id} {details}".encode()).hexdigest() if details else id.removeprefix(DOCUMENT), 16)
 

@@ -1,7 +1,7 @@
 """Decisions about *training requests*: an organizer's order to train on the approved examples, and then to open the vote.
 
 They are entries of the votes' log, so one append both opens the vote and ends the request, and a cancellation comes either before or after
-it. Older versions skip the entry ``training``.
+it.
 """
 
 from __future__ import annotations

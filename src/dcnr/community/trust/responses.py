@@ -124,7 +124,7 @@ class ResponseReceipt:
         values["constraint"] = self.constraint and field_values(self.constraint)
         if self.stages is not None:
             values["stages"] = self.stages.to_json()
-        if self.constraint is None:  # Then older versions read it, too.
+        if self.constraint is None:  # Stored signatures cover receipts without these fields.
             del values["constraint"]
             if not self.min_tokens:
                 del values["min_tokens"], values["suppressed"]

@@ -90,7 +90,7 @@ class CompletionParams:
         if min_tokens <= self.max_tokens:  # Otherwise the engine refuses it.
             min_tokens = min(min_tokens, max_tokens)
         sampling = replace(self.sampling, seed=self.draw_seed())
-        if not sampling.top_p:  # A top_p of 0 keeps one token. Older PNodes refuse 0.
+        if not sampling.top_p:  # A top_p of 0 keeps one token.
             sampling = replace(sampling, temperature=0.0, top_p=1.0)
         return Ask(
             serving="",

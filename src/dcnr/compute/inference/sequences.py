@@ -67,7 +67,7 @@ class SlotCopy(NamedTuple):
     """The slot whose state per sequence is copied instead of the source's, if a snapshot is taken or used."""
 
     def encode(self) -> tuple[int, ...]:
-        """The form in a batch. It has no fourth entry without ``state``, because older pipeline stages know none."""
+        """The form in a batch. It has no fourth entry without ``state``."""
         if self.state is None:
             return self.source, self.target, self.length
         return self.source, self.target, self.length, self.state

@@ -670,7 +670,7 @@ class SessionChecker:
             self._begun_step = max(self._begun_step, message.step)
         computes = isinstance(message, m.TicketAnswer | m.Contribution)
         if computes and oracle.recipe.int8_base and LORA_INT8 not in process.capabilities.features:
-            raise Violation("OneClass", "a PNode that is too old for an int8 base was asked to compute")
+            raise Violation("OneClass", "a PNode without native kernels was asked to compute")
         match message:
             case m.TensorFrame():
                 oracle.state(message.step)

@@ -92,7 +92,7 @@ class Scenario(Conditions):
     machines: tuple[tuple[bool, str], ...] = ()
     """For each PNode of :func:`with_mixed_machines`: whether it offers the portable class, and the name of its GPU ('' = none)."""
     older: int = 0
-    """Number of further PNodes that are too old for an int8 base. They are fast, and no fault strikes them."""
+    """Number of further PNodes without native kernels. They are fast, and no fault strikes them."""
     liars: tuple[tuple[int, str], ...] = ()
     """Index and kind (:data:`dcnr.pnode.audit.misbehaving.KINDS`) of each PNode that misbehaves on purpose. No seed has any by itself.
     Values that differ from the oracle's are then no violation, but counted (``wrong`` in the stats)."""
@@ -214,7 +214,7 @@ def with_lora(plan: Scenario) -> Scenario:
 
 def with_int8_base(plan: Scenario) -> Scenario:
     """Return the scenario of :func:`with_lora` with an int8 base, and so with a language model. Its PNodes have several CPU types, and
-    some further ones are too old for it."""
+    some further ones lack the native kernels."""
     draw = random.Random(f"int8 base {plan.recipe.seed}")
 
     def on_int8(recipe: Recipe) -> Recipe:

@@ -321,6 +321,6 @@ class Library:
                 self._calls, self._index, encoder, self._threads, background=self._background
             )
             self._embeddings.update(await self._threads.run(self._index.documents))
-        elif self._encoder_off:  # An older orchestrator names no encoder either, which must not discard hours of work.
+        elif self._encoder_off:  # A refused listing names no encoder either, which must not discard hours of work.
             await self._threads.run(delete_encoders, self._index.folder)
             await self._threads.run(delete_caches, self._index.folder)

@@ -116,7 +116,7 @@ def context_of(model: Model, manifest: Manifest, recipe: Recipe) -> int:
         raise UsageError(f"columns: model {definition.name!r} has no input and no target {min(unknown)!r}")
     needs: list[tuple[str, str, str, Column | None, str, tuple[int, ...]]] = []
     for entry in definition.inputs:
-        # Clients of the first release do not choose columns: an input whose column is missing reads the first one.
+        # In a recipe that chooses no column for it, an input whose column is missing reads the first one.
         first = entry.column == entry.name and entry.name not in mapped
         stored = input_column(columns, entry.column) if first else named.get(entry.column)
         needs.append((f"input {entry.name!r}", entry.name, entry.column, stored, entry.dtype, entry.shape))

@@ -28,8 +28,8 @@ def derived(declared: Field[Any], default: str) -> Any:
 
 
 def added[T](default: T, *, before: T) -> T:
-    """Declares a field of the recipe that the first version of DCNR lacks. ``before`` is the value that matches that version's behavior: a
-    record or request without the field means this value, and this value is not written, so that the first version can read the recipe."""
+    """Declares a field that stored recipes may lack. A record or request without the field means the value
+    ``before``, and this value is not written, so that the digests of those records stay the same."""
     declared: T = field(default=default, metadata={"before": before})
     return declared
 

@@ -71,7 +71,7 @@ class Evaluation(ReadOnlyPlacement):
         if cost is not None and self.top_k:
             index = model.definition.costs.index(cost)
             counts = [report.correct for report in self._reports(index)]
-            # PNodes of older versions do not count correct predictions.
+            # The counts come from PNodes, so their shape is checked.
             if len(counts) == self.newest_step and all(len(correct) == len({1, self.top_k}) for correct in counts):
                 targets = max(self.targets[index].count, 1)
                 accuracies = [sum(column) / targets for column in zip(*counts, strict=True)]

@@ -531,7 +531,7 @@ def _replica_warning(served: ReplicaSet, is_queued: bool) -> str:
 
 
 def _for_older_client(update: m.Replicas) -> m.Replicas:
-    """Hides the untrusted replicas from a client that would send them any request."""
+    """Hides the untrusted replicas from a client of 0.6.0, which would send them any request."""
     usable = tuple(one for one in update.replicas if not one.audited)
     distrusted = *update.distrusted, *(change.peer for change in update.changed if not change.reader.trusted)
     update = replace(update, distrusted=distrusted)

@@ -66,7 +66,7 @@ class ModelSource:
             rows_train=0,
             rows_validation=0,
             valid_targets_per_row=0,
-            recipe=Recipe.from_json({"steps": 1}),  # It trains nothing: PNodes of any version can read it.
+            recipe=Recipe.from_json({"steps": 1}),  # It trains nothing, and is part of the id.
             groups=tuple(tuple(str(v) for v in g.vnodes) for g in run.groups),
             catalogue=catalogue,
             node_types=node_types,

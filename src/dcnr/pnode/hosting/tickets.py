@@ -233,7 +233,7 @@ class Hosts(dict[SessionId, Host]):
         model = self._network(tickets, record)
         if model.int8_base and self._processes.int8_failure:
             raise Refused(self._processes.int8_failure)
-        if lacks_torch(model, self._capabilities):  # Only older orchestrators ask.
+        if lacks_torch(model, self._capabilities):
             raise Refused(NO_TORCH)
         # The only place where the PNode chooses between data-parallel and pipeline-parallel training.
         kind = partial(UpdaterHost, processes=self._processes) if tickets.contributed else PipelineHost

@@ -41,7 +41,7 @@ class _ToPNode(logging.Handler):
         self._pipes = pipes
 
     def emit(self, record: logging.LogRecord) -> None:
-        # With a progress, so that an older PNode ignores it.
+        # With a progress, so that the PNode does not take the process for ready.
         self._pipes.report({"prepared": 0.0, "warning": record.getMessage()})
 
 

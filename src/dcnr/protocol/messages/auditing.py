@@ -116,7 +116,7 @@ class Quarantined(Message):
     reason: str
     seconds: float
     only_inference: bool = False
-    """Whether the PNode is only distrusted: it gets no inference requests, but other work. Older PNodes show it as a quarantine."""
+    """Whether the PNode is only distrusted: it gets no inference requests, but other work."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -178,7 +178,7 @@ class CommunityNews(Message):
     operator_known: bool = False
     """Whether the orchestrator knows yet if the PNode is trusted: ``operator`` is valid only after it has read the certificates."""
     trusted_until_unix_s: int = 0
-    """When the trust in the PNode expires or has expired; 0 = it has no certificate, or the orchestrator is older."""
+    """When the trust in the PNode expires or has expired; 0 = it has no certificate."""
     person: str = ""
     """Id of the confirmed person who owns the PNode; '' = nobody does. It is valid together with ``operator``."""
     rights: ReadRights | None = None
@@ -195,7 +195,7 @@ class PublishCharter(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishVoteCharter(Message):
-    """:class:`PublishCharter` for a charter that demands a vote. An older orchestrator, which would ignore that, refuses this call."""
+    """:class:`PublishCharter`, as clients of version 0.6 call it for a charter that demands a vote."""
 
     charters: tuple[bytes, ...]
 

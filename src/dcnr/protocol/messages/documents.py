@@ -37,7 +37,7 @@ class UploadDocument(Message):
     date: str = ""
     """The date that was found in the document, as in :class:`DocumentInfo`."""
     reader: int = 0
-    """Version of the readers that have made the text; 0 = the first, or the gateway is too old to tell."""
+    """Version of the readers that have made the text; 0 = the first."""
     replaces: str = ""
     """Id of the document of which this is a new version. It takes that one's place when it is approved."""
     seen: int = 0
@@ -68,7 +68,7 @@ class DocumentInfo(Message):
     date: str = ""
     """The document's own date as ``YYYY``, ``YYYY-MM`` or ``YYYY-MM-DD``; '' = it has none."""
     reader: int = 0
-    """Version of the readers that have made the text, from 1; 0 = the orchestrator is too old to keep former passages."""
+    """Version of the readers that have made the text, from 1."""
     keeps_addressing: bool = False
     """Whether a producer lets the model read the document's sentences that address the assistant."""
     added_as: str = ""
@@ -98,7 +98,7 @@ class DocumentList(Message):
     instructions: str = ""
     """The charter's instructions for the model, likewise in every reply."""
     has_versions: bool = False
-    """Whether the orchestrator knows ``replaces``."""
+    """Always true. Only peers of 0.6.0 read it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

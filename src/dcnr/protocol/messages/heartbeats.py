@@ -63,7 +63,7 @@ class ServingState(Message, WithReasonCode):
     preemptible: bool = False
     """Whether the PNode ends the replica if the store's orchestrator needs its memory: only standbys lease it, or it is a split for speed."""
     prefill_per_s: float = 0.0
-    """Measured prefill speed of the whole replica, in tokens per second. Older PNodes and pipeline stages after the first report 0 for
+    """Measured prefill speed of the whole replica, in tokens per second. Pipeline stages after the first report 0 for
     this and the next three fields."""
     prefill_tokens: int = 0
     """Number of prompt tokens that the replica's requests still have to compute."""
@@ -89,7 +89,7 @@ class PackedWeights(Message):
     network: NetworkId
     size_bytes: int
     digest: str = ""
-    """The :func:`~dcnr.model.shared_base.packed_digest` of the weights; '' from an older PNode."""
+    """The :func:`~dcnr.model.shared_base.packed_digest` of the weights."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,7 +150,7 @@ class EndedSession(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unneeded(Message):
-    """Tells a PNode which files of its :class:`Inventory` no running session needs. Only an answer, so older PNodes never get it."""
+    """Tells a PNode which files of its :class:`Inventory` no running session needs."""
 
     ended: tuple[EndedSession, ...]
     dormant: tuple[SessionId, ...]
@@ -188,7 +188,7 @@ class Heartbeat(Message):
     """Why the PNode cannot write to its home."""
     packed: tuple[PackedWeights, ...] = ()
     budget: tuple[MemoryGrant, ...] = ()
-    """The division of the PNode's memory. Older PNodes send none."""
+    """The division of the PNode's memory."""
     disk: DiskSpace | None = None
     """The disk of the PNode's home: sent on a new link, and after each scan."""
     exiting: bool = False

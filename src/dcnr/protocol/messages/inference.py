@@ -114,7 +114,7 @@ class FollowReplicas(Message):
     unload it as soon as the job has ended. 0 = the number of replicas follows the load."""
     preemptible: bool = False
     """Whether the subscriber only keeps the model loaded. Without other subscribers, replicas then yield their memory to training and to
-    other models. Older orchestrators ignore it: see :attr:`~dcnr.protocol.messages.people.PersonList.preempts`."""
+    other models."""
     unreachable: tuple[PeerId, ...] = ()
     """Those of ``avoid`` to which the connection has failed, or that were silent."""
     reporter: ForwardedPeer = ""
@@ -189,7 +189,7 @@ class Replicas(Message):
     tokenizer: str
     """The sha256 of the tokenizer's file; '' = there is none."""
     context: int
-    """The model's declared input length in tokens, which older clients take for the context length: see :attr:`Replica.context`."""
+    """The model's declared input length in tokens. For the context length, see :attr:`Replica.context`."""
     definition: bytes
     """Canonical JSON of the model. Empty, as is ``description``, if the weights are those of the previous message."""
     description: bytes
@@ -249,7 +249,7 @@ class ServeModel(Message):
     positions: int = 0
     """KV cache capacity of each stage in tokens; 0 = as many as fit in memory."""
     context: int = 0
-    """Longest sequence to serve, as far as memory allows; 0 = the model's declared input length, which is all that older PNodes serve."""
+    """Longest sequence to serve, as far as memory allows; 0 = the model's declared input length."""
     threads: int = 0
     """Most threads for the replica; 0 = as the PNode chooses, which may be all cores of its machine."""
     tokenizer: str = ""

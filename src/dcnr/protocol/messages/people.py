@@ -96,7 +96,7 @@ class PersonList(Message):
     standby_urls: tuple[str, ...] = ()
     """Addresses of the standbys' gateways."""
     preempts: bool = False
-    """Whether the orchestrator knows ``FollowReplicas.preemptible``, so that keeping ``current`` loaded cannot block training."""
+    """Always true. Only peers of 0.6.0 read it."""
     links: tuple[str, ...] = ()
     """Ids of all join links, so that a gateway can refuse other secrets by itself."""
     server_urls: tuple[str, ...] = ()
@@ -275,7 +275,7 @@ class ApprovedExample(Message):
     """``train`` or ``validation`` if it is in a frozen dataset, else ''."""
     text: bytes
     unix_s: float = 0.0
-    """When it was submitted; 0 = the orchestrator is too old to say."""
+    """When it was submitted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

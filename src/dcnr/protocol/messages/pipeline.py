@@ -25,7 +25,7 @@ class OpenMicrobatch(Message):
     done_step: int = 0
     """Newest step that is done at all hosts. Reports up to it need not be repeated."""
     accepted_silently: bool = False
-    """Whether the host omits the acknowledgment of this microbatch, and answers only to refuse it. Older PNodes always answer."""
+    """Whether the host omits the acknowledgment of this microbatch, and answers only to refuse it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -114,7 +114,7 @@ class RollBackModel(Message):
     release: str
     """Id of the release that is expected to be current. If another one is, nothing changes."""
     force: bool = False
-    """Whether to leave the model without a current release and answer with an empty list, instead of refusing. Older orchestrators do."""
+    """Whether to leave the model without a current release and answer with an empty list, instead of refusing."""
     across_models: bool = False
     """Whether the first release of a language model returns to the language model that was current before, not to its own base."""
     seen: str = ""

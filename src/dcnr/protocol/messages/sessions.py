@@ -81,13 +81,13 @@ class SessionInfo(Message):
     unaudited: tuple[Unaudited, ...] = ()
     faults: tuple[Fault, ...] = ()
     learning_rate: float = 0.0
-    """Peak learning rate of the schedule, or that of the steps added last. 0 = the orchestrator is too old to send it."""
+    """Peak learning rate of the schedule, or that of the steps added last."""
     model_name: str = ""
     """Name under which the model was imported, shown in place of the generated ``network_name``; '' = it was not imported."""
     init_release: str = ""
     """The name of the release with whose weights the session began; '' = none."""
     settled_steps: int = 0
-    """Number of the session's steps whose audits are over. 0 with ``audits`` = the orchestrator may be too old to send it."""
+    """Number of the session's steps whose audits are over."""
     distrusted: tuple[PeerId, ...] = ()
     """The PNodes that are distrusted at present, because a trusted one has contradicted them in this session."""
     audience: str = ""
@@ -148,7 +148,7 @@ class FollowSession(Message):
     session: str
     after_step: int = 0
     evaluations: bool = False
-    """Whether all earlier ``evaluated`` events of the session are sent too. Older orchestrators ignore this."""
+    """Whether all earlier ``evaluated`` events of the session are sent too."""
     reader: CallerReader = None
 
 

@@ -225,7 +225,7 @@ class StoreDifferences(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeliverSetAside(Message):
-    """Like :class:`DeliverQueue`, for what was set aside (:mod:`dcnr.runtime.store.standby.set_aside`), which older orchestrators would drop."""
+    """Like :class:`DeliverQueue`, for what was set aside (:mod:`dcnr.runtime.store.standby.set_aside`)."""
 
     entries: tuple[bytes, ...]
     by: CallerKey = ""

@@ -215,7 +215,7 @@ class Status(Message):
     store: str
     resident_bytes: int
     unix_s: float = 0.0
-    """The orchestrator's wall clock, only for clients to detect clock skew; 0 = an older orchestrator, which does not send it."""
+    """The orchestrator's wall clock, only for clients to detect clock skew."""
     others: tuple[str, ...] = ()
     """Addresses of the other living orchestrators on its store."""
     community: str = ""
@@ -227,7 +227,7 @@ class Status(Message):
     group_idle: str = ""
     """Why sessions do not use the group machines of that PNode."""
     features: tuple[str, ...] = ()
-    """Entries of ``dcnr.model.recipe.recipe.FEATURES`` that the orchestrator knows; empty up to version 0.3."""
+    """Entries of ``dcnr.model.recipe.recipe.FEATURES`` that the orchestrator knows. Only clients of 0.6.0 read them."""
     standbys: tuple[StandbyState, ...] = ()
     """The standbys that the charter names. A standby lists itself first."""
     is_standby: bool = False
@@ -247,11 +247,11 @@ class Status(Message):
     training_warnings: tuple[str, ...] = ()
     """The unchecked steps of the current release."""
     single_copy: SingleCopy | None = None
-    """What only the store has; ``None`` = nothing, or this is a standby or an older orchestrator."""
+    """What only the store has; ``None`` = nothing, or this is a standby."""
     set_aside: int = 0
     """Number of decisions that were set aside after a takeover or restore, and wait for a governor."""
     version: str = ""
-    """The orchestrator's version of DCNR; '' = 0.5 or older."""
+    """The orchestrator's version of DCNR."""
     disk: DiskSpace | None = None
     """The disk of the store, or of a standby's mirror; ``None`` = it is a bucket, or does not answer."""
     charter_expires_unix_s: int = 0

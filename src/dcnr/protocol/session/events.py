@@ -179,7 +179,7 @@ class CheckpointDropped(SessionEvent):
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class Evaluated(SessionEvent):
     """Validation loss of the checkpoint of ``step``: the mean over the valid targets of ``rows`` examples. Metrics that the model does not
-    have are ``None``, and so are accuracies that PNodes of older versions did not count."""
+    have are ``None``, and so are accuracies that a stored event lacks."""
 
     kind: ClassVar[str] = "evaluated"
     step: int

@@ -55,7 +55,7 @@ class Record:
     """Source of the initial weights; ``None`` = they follow from the recipe's seed."""
     format: int = 1
     node_types: tuple[str, ...] = ()
-    """Compatibility tags of the node types that the session needs. Omitted if empty, so that the first version can read the record."""
+    """Compatibility tags of the node types that the session needs. Omitted from the stored record if empty."""
     name: str = ""
     """The user's name for the session, accepted in place of the id. Omitted if empty."""
 

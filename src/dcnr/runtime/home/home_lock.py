@@ -10,7 +10,7 @@ from dcnr.base.platform.durable import lock, open_file
 from dcnr.errors import Unavailable
 
 _PID_BYTES = 32
-"""Bytes of the first line of a home folder's lock file, which has the process id. Older versions read nothing else."""
+"""Bytes of the first line of a home folder's lock file, which has the process id."""
 
 
 def user_of(home: Path) -> int:
@@ -66,7 +66,7 @@ def _still_runs(process: int, file: int) -> bool:
     try:
         if started := files.read_at(file, 256, _PID_BYTES).decode(errors="replace").strip():
             return is_start_of(process, started)
-        # Older versions wrote no start. Times of day can only be compared until the clock is corrected.
+        # A lock file may have no start. Times of day can only be compared until the clock is corrected.
         return process > 0 and psutil.Process(process).create_time() <= os.fstat(file).st_mtime + 1
     except psutil.Error:
         return False

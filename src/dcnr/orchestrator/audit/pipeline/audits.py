@@ -144,7 +144,7 @@ class Audits:
         self._former_hosts = set()
 
     def undo_contradicted(self, host: PeerId) -> None:
-        """Rolls back the work of a host that an owner of an older version has distrusted, but not replaced. That owner logged no verdict,
+        """Rolls back the work of a host that the stored log distrusts, but has not replaced. Such a log has no verdict,
         so the session returns to its oldest checkpoint."""
         state = self._log.state
         oldest = RestorePoint(step=min((commit.step for commit in state.commits), default=0), states={})

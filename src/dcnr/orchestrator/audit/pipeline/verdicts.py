@@ -92,7 +92,7 @@ class Verdicts:
                 continue
             if self._ended():
                 return UNAUDITED
-            # With an int8 base, only PNodes that are too old for the session have another numeric class.
+            # With an int8 base, only PNodes without the native kernels have another numeric class.
             exhausted = disagree or audit.across is not None or self._context.model.int8_base
             if exhausted:
                 return self._undecided(audit, query)

@@ -41,7 +41,7 @@ def pack_batch(step: int, batch: Batch, values: Mapping[Value, NDArray]) -> byte
         # A mask has a bit for each token, but most bits are equal.
         query["mask"] = query["mask"] and zlib.compress(query["mask"], 1)
         for name in ("suppressed", "logit_bias", "mask"):
-            if not query[name]:  # Older versions do not know the field.
+            if not query[name]:  # An absent field is empty.
                 del query[name]
     return _join(head, *(value.tobytes() for value in values.values()))
 

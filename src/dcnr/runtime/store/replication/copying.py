@@ -293,7 +293,7 @@ class Copier:
         """Propagate deletions to the mirror: of datasets, releases, and old entries of the ledger and of the logs of audit choices."""
         noted = layout.deleted_datasets(keys)
         gone = [key for key in sorted(noted & self.mirrored - keys) if not await objects.exists(self._store, key)]
-        # An orchestrator of an earlier version may have deleted the base of an adapter.
+        # A stored log may delete the base of an adapter.
         deleted = (id for id in self._releases.deleted if not self._releases.adapters_of(id))
         gone += self.mirrored.intersection(map(release.description_key, deleted))
         if gone:

@@ -27,8 +27,7 @@ _KEYS_KEPT = 2000
 
 
 def feed_of(key: str) -> str:
-    """Returns the name of the feed of a store key; '' = none. Texts have none, because log entries name them. Labels have one,
-    because older standbys do not know their field."""
+    """Returns the name of the feed of a store key; '' = none. Texts have none, because log entries name them. Labels have one."""
     if key.startswith("releases/log/"):
         return CURRENT
     return DECISIONS if key.startswith(_DECISION_PREFIXES) and not key.startswith(people.TEXT_PREFIXES) else ""

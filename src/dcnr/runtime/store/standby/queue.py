@@ -47,7 +47,10 @@ async def deliver(mirror: Store, call: Call, copied: Callable[[], Awaitable[obje
                 for batch in in_batches(filter(None, entries)):
                     await call(request(entries=batch))
                 sent += len(some)
-        except (Refused, NoCapacity) as error:  # The orchestrator is older, or too many decisions wait there.
+        except (
+            Refused,
+            NoCapacity,
+        ) as error:  # The orchestrator refuses this standby, or too many decisions wait there.
             refusals.append(error)
         if sent and copied is not None:
             await copied()
