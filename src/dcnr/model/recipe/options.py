@@ -8,17 +8,27 @@ from __future__ import annotations
 from dataclasses import MISSING, Field, field, fields
 from typing import Any
 
+from dcnr.model.recipe.bounds import Bound
+
 DATA, LENGTH, OPTIMIZER, MODEL = "Data", "Length and batches", "Optimizer", "Model"
 EVALUATION, PARALLELISM, FINE_TUNING = "Checkpoints and evaluation", "Parallelism", "LoRA"
 """Headings of ``dcnr train --help``."""
 
 
-def option[T](default: T, heading: str, help: str, *, before: object = MISSING, unset: bool = False, **flag: Any) -> T:
-    """Declares a field that is a training option. ``flag``: further arguments of ``typer.Option``, such as ``min``. ``before``: as in
-    :func:`added`. ``unset``: the flag defaults to ``None``, so that the command can tell whether it was given."""
-    metadata = {"heading": heading, "help": help, "unset": unset, "flag": flag}
-    declared: T = field(default=default, metadata=metadata if before is MISSING else metadata | {"before": before})
-    return declared
+def option[T](
+    default: T,
+    heading: str,
+    help: str,
+    *,
+    bound: Bound | None = None,
+    before: object = MISSING,
+    unset: bool = False,
+    **flag: Any,
+) -> T:
+    """Declares a field that is a training option. ``flag``: further arguments of ``typer.Option``, such as ``min``.
+    ``bound`` and ``before``: as in :func:`bounded`. ``unset``: the flag defaults to ``None``, so that the command can
+    tell whether it was given."""
+    return bounded(default, bound, before=before, heading=heading, help=help, unset=unset, flag=flag)
 
 
 def derived(declared: Field[Any], default: str) -> Any:
@@ -27,10 +37,14 @@ def derived(declared: Field[Any], default: str) -> Any:
     return field(default=None, metadata=about)
 
 
-def added[T](default: T, *, before: T) -> T:
-    """Declares a field that stored recipes may lack. A record or request without the field means the value
-    ``before``, and this value is not written, so that the digests of those records stay the same."""
-    declared: T = field(default=default, metadata={"before": before})
+def bounded[T](default: T, bound: Bound | None, *, before: object = MISSING, **metadata: Any) -> T:
+    """Declares a field of the recipe with the ``bound`` of its values; ``None`` = a rule of the recipe checks it.
+
+    ``before`` is for a field that stored recipes may lack. A record or request without the field means this value, and
+    this value is not written, so that the digests of those records stay the same.
+    """
+    metadata["bound"] = bound
+    declared: T = field(default=default, metadata=metadata if before is MISSING else metadata | {"before": before})
     return declared
 
 

@@ -11,7 +11,9 @@ from typing import Any
 
 from dcnr.errors import UsageError
 from dcnr.model.lora import FLOAT32, INT8, INT8_BASE, LoRA, Rewrite
-from dcnr.model.recipe.options import EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM, added, option
+from dcnr.model.recipe import bounds
+from dcnr.model.recipe.bounds import count_from, must_be, not_negative, one_of, shown, wrong
+from dcnr.model.recipe.options import EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM, bounded, option
 from dcnr.model.weight_formats import GGUF_FORMAT
 
 IMPLEMENTATIONS = ("fused", "foreach", "for-loop")
@@ -22,10 +24,6 @@ GRADIENT_BITS = (0, 6, 7, 8, 16)
 DELTA_BITS = (0, 4)
 QUANTIZED_MICROBATCHES_MOST = 1 << 16
 """Maximum microbatches per step with quantized gradients, whose sum has 32 bits, of which each microbatch needs some."""
-COUNT_MOST = 2**53
-"""Largest count, such as a step or a batch size. A float represents all counts up to it exactly."""
-SEED_MOST = 2**63 - 1
-"""Largest seed, of either sign, that random generators accept."""
 SAMPLING_SEEDS = -(2**63), 2**63 - 1
 """Range of the seed for sampling text: that of a signed 64-bit integer."""
 PORTABLE, MIXED = "portable", "mixed"
@@ -55,15 +53,15 @@ class Optimizer:
     """An optimizer's kind and hyperparameters. ``implementation`` is recorded because fused and foreach kernels differ in bits."""
 
     kind: str = "adamw"
-    lr: float = 3e-4
-    betas: tuple[float, float] = (0.9, 0.999)
-    eps: float = 1e-8
-    weight_decay: float = 0.01
-    momentum: float = 0.0
-    implementation: str = "fused"
-    sgd_momentum: float = 0.0
+    lr: float = bounded(3e-4, not_negative)
+    betas: tuple[float, float] = bounded((0.9, 0.999), bounds.two_decay_rates)
+    eps: float = bounded(1e-8, not_negative)
+    weight_decay: float = bounded(0.01, not_negative)
+    momentum: float = bounded(0.0, not_negative)
+    implementation: str = bounded("fused", one_of(IMPLEMENTATIONS))
+    sgd_momentum: float = bounded(0.0, not_negative)
     """Momentum of nodes that choose sgd in a session with another optimizer. Records without the field use ``momentum``."""
-    muon_dtype: str = added("float32", before="bfloat16")
+    muon_dtype: str = bounded("float32", one_of(MUON_DTYPES), before="bfloat16")
     """The dtype in which Muon orthogonalizes. A CPU without native bfloat16 takes 25 times as long for it as for float32."""
 
 
@@ -72,10 +70,10 @@ class Schedule:
     """A learning rate schedule: ``warmup`` linear steps up to the peak, then the function ``kind`` of :data:`SCHEDULES`."""
 
     kind: str = "cosine"
-    warmup: int = 0
-    min_lr: float = 0.0
+    warmup: int = bounded(0, count_from(0))
+    min_lr: float = bounded(0.0, not_negative)
     """The learning rate after the last step; unused by ``constant``, which stays at the peak."""
-    decay_share: float = 0.2
+    decay_share: float = bounded(0.2, bounds.fraction)
     """Share of all steps, at the end, in which the learning rate of the ``wsd`` schedule decays."""
 
 
@@ -173,60 +171,87 @@ SCHEDULES: dict[str, Callable[[Schedule, float, int, int], float]] = {
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecipeOptions:
     """The fields of a recipe that users set directly. Each is a flag of ``dcnr train`` and a keyword of ``Client.train``. A new one needs
-    ``before``, as does every new field of the recipe or its parts: see :func:`~dcnr.model.recipe.options.added`."""
+    ``before``, as does every new field of the recipe or its parts: see :func:`~dcnr.model.recipe.options.bounded`."""
 
-    batch_size: int = option(8, LENGTH, "Examples per step.", min=1)
-    microbatches: int = option(4, LENGTH, "Parallel parts of a step; must divide --batch-size.", min=1)
+    batch_size: int = option(8, LENGTH, "Examples per step.", bound=count_from(1), min=1)
+    microbatches: int = option(
+        4, LENGTH, "Parallel parts of a step; must divide --batch-size.", bound=count_from(1), min=1
+    )
     context: int = option(
         0,
         LENGTH,
         "Tokens per example of text; longer chat examples are left out. Default: as the model declares.",
+        bound=count_from(0),
         before=0,
         unset=True,
         min=1,
     )
     """The length of the model's input rows in this session; 0 = as declared. It has no influence on serving."""
-    clip_norm: float = option(1.0, OPTIMIZER, "Maximum gradient norm; 0 = none.")
-    clip_scope: str = option("network", OPTIMIZER, "Clip the whole gradient (network) or that of each VNode (vnode).")
-    seed: int = option(0, MODEL, "Seed of initial weights, dropout and data order.")
-    checkpoint_every: int = option(
-        20, EVALUATION, "Maximum steps between checkpoints, if the store keeps up; 0 = only the last.", min=0
+    clip_norm: float = option(1.0, OPTIMIZER, "Maximum gradient norm; 0 = none.", bound=not_negative)
+    clip_scope: str = option(
+        "network",
+        OPTIMIZER,
+        "Clip the whole gradient (network) or that of each VNode (vnode).",
+        bound=one_of(CLIP_SCOPES),
     )
-    eval_every: int = option(0, EVALUATION, "Evaluate a checkpoint every N steps; 0 = never.", min=0)
-    eval_batches: int = option(4, EVALUATION, "Batches per evaluation.", min=1)
+    seed: int = option(0, MODEL, "Seed of initial weights, dropout and data order.", bound=bounds.random_seed)
+    checkpoint_every: int = option(
+        20,
+        EVALUATION,
+        "Maximum steps between checkpoints, if the store keeps up; 0 = only the last.",
+        bound=count_from(0),
+        min=0,
+    )
+    eval_every: int = option(
+        0, EVALUATION, "Evaluate a checkpoint every N steps; 0 = never.", bound=count_from(0), min=0
+    )
+    eval_batches: int = option(4, EVALUATION, "Batches per evaluation.", bound=count_from(1), min=1)
     eval_top_k: int = option(
         0,
         EVALUATION,
         "Also report top-K accuracy. Default: 5 for more than 10 classes, not for text.",
+        bound=count_from(0),
         before=0,
         unset=True,
         min=1,
         metavar="K",
     )
     """The k of the top-k accuracy in evaluations; 0 = the default for the model (:mod:`dcnr.model.metrics`)."""
-    gradient_bits: int = option(0, PARALLELISM, "Bits of quantized gradients: 8 or 16, or 0 for a pipeline.", before=0)
+    gradient_bits: int = option(
+        0,
+        PARALLELISM,
+        "Bits of quantized gradients: 8 or 16, or 0 for a pipeline.",
+        bound=one_of(GRADIENT_BITS),
+        before=0,
+    )
     """Bits per usual value of the quantized gradients of a microbatch and of each weight update, which are integers with a common scale; 0
     = no quantization. Sums of integers do not depend on their order. 6 and 7 are those of ``links="home"``."""
     delay: int = option(
-        0,
-        PARALLELISM,
-        "1, with --parallel data: weights lag by one step. Prefer --links home.",
+        0, PARALLELISM, "1, with --parallel data: weights lag by one step. Prefer --links home.", bound=count_from(0)
     )
     weight_gradients: str = option(
         "step",
         PARALLELISM,
         "Compute them per step (in pipeline bubbles) or per microbatch (less memory).",
+        bound=one_of(WEIGHT_GRADIENTS),
         before="microbatch",
     )
     """When weight gradients are computed: per ``microbatch``, or deferred until the end of the ``step``. The two differ in bits."""
     redundancy: int = option(
-        1, PARALLELISM, "PNodes per pipeline stage; 2 must agree. Only in a community.", before=1, min=1, max=2
+        1,
+        PARALLELISM,
+        "PNodes per pipeline stage; 2 must agree. Only in a community.",
+        bound=one_of((1, 2)),
+        before=1,
+        min=1,
+        max=2,
     )
     exact: str = option(
         "best",
         PARALLELISM,
         "Which machines compute together: best (one numeric class, bit-identical), portable (wait for PNodes with portable kernels) or "
         "mixed (every CPU and GPU, data-parallel; a second run gives other bits).",
+        bound=one_of(EXACT),
         before="best",
     )
 
@@ -235,22 +260,22 @@ class RecipeOptions:
 class Recipe(RecipeOptions):
     """The validated hyperparameters of a session, whose steps are numbered from 1 to ``steps``."""
 
-    steps: int
+    steps: int = field(metadata={"bound": count_from(1)})
     mode: str = "exact"
     optimizer: Optimizer = field(default_factory=Optimizer)
     schedule: Schedule = field(default_factory=Schedule)
-    columns: tuple[tuple[str, str], ...] = added((), before=())
+    columns: tuple[tuple[str, str], ...] = bounded((), bounds.name_pairs, before=())
     """Sorted pairs of an input or cost target and its dataset column, where that differs from the column in the model file. Without a
     pair, an input whose column is missing reads the first one (:mod:`dcnr.model.recipe.columns`)."""
-    extensions: tuple[tuple[int, float], ...] = added((), before=())
+    extensions: tuple[tuple[int, float], ...] = bounded((), None, before=())
     """(former last step, learning rate after it) for each time that the session got more steps. The schedule ends at the first of them."""
-    lora: LoRA | None = added(None, before=None)
+    lora: LoRA | None = bounded(None, None, before=None)
     """The adapters that are trained while all other weights stay frozen; ``None`` = all weights are trained."""
-    trim_padding: bool = added(False, before=False)
+    trim_padding: bool = bounded(False, bounds.switch, before=False)
     """Whether a microbatch ends with its longest example, as with chat data. It changes bits, because sums get other lengths."""
-    delta_bits: int = added(0, before=0)
+    delta_bits: int = bounded(0, one_of(DELTA_BITS), before=0)
     """Bits per usual value of each quantized weight update; 0 = as many as ``gradient_bits``."""
-    weight_prediction: bool = added(False, before=False)
+    weight_prediction: bool = bounded(False, bounds.switch, before=False)
     """Whether the weights run one predicted step ahead of the optimizer's, which makes up for most of a ``delay``."""
 
     def __post_init__(self) -> None:
@@ -258,110 +283,69 @@ class Recipe(RecipeOptions):
         _expect_made("schedule", self.schedule, Schedule, (Cosine, Linear, WSD, Constant))
         if self.lora is not None:
             _expect_made("lora", self.lora, LoRA, (LoRA,))
-        for name, switch in (("trim_padding", self.trim_padding), ("weight_prediction", self.weight_prediction)):
-            if type(switch) is not bool:
-                raise _wrong(name, f"must be true or false, found {_shown(switch)}")
-        counts = {
-            "seed": (self.seed, None),
-            "steps": (self.steps, 1),
-            "batch_size": (self.batch_size, 1),
-            "microbatches": (self.microbatches, 1),
-            "context": (self.context, 0),
-            "delay": (self.delay, 0),
-            "warmup": (self.schedule.warmup, 0),
-            "checkpoint_every": (self.checkpoint_every, 0),
-            "eval_every": (self.eval_every, 0),
-            "eval_batches": (self.eval_batches, 1),
-            "eval_top_k": (self.eval_top_k, 0),
-        }
-        for name, (count, least) in counts.items():
-            # Require exactly this type, because 2.0 and True would change the bytes of the record.
-            if type(count) is not int or (least is not None and count < least):
-                expected = "an integer" if least is None else f"an integer of at least {least}"
-                raise _wrong(name, f"must be {expected}, found {_shown(count)}")
-            if least is None and abs(count) > SEED_MOST:
-                raise _wrong(name, f"must be from {-SEED_MOST} to {SEED_MOST}, found {_shown(count)}")
-            if least is not None and count > COUNT_MOST:
-                raise _wrong(name, f"must be at most {COUNT_MOST}, found {_shown(count)}")
+        bounds.check("optimizer", self.optimizer.kind, one_of(OPTIMIZERS))
+        bounds.check("schedule", self.schedule.kind, one_of(SCHEDULES))
+        for choices in (self, self.optimizer, self.schedule):
+            bounds.check_fields(choices)
+        self._check_microbatches()
+        self._check_quantization()
+        self._check_int8_base()
+        self._check_mixed()
+        self._check_extensions()
+        self._check_rates()
+
+    def _check_microbatches(self) -> None:
         if self.batch_size % self.microbatches:
-            raise _wrong(
+            raise wrong(
                 "batch_size",
                 f"{self.batch_size} is not divisible by {self.microbatches} microbatches: choose another number of "
                 "microbatches, because each must have the same number of examples",
             )
-        choices: dict[str, tuple[object, Collection[str]]] = {
-            "optimizer": (self.optimizer.kind, OPTIMIZERS),
-            "implementation": (self.optimizer.implementation, IMPLEMENTATIONS),
-            "muon_dtype": (self.optimizer.muon_dtype, MUON_DTYPES),
-            "schedule": (self.schedule.kind, SCHEDULES),
-            "clip_scope": (self.clip_scope, CLIP_SCOPES),
-            "weight_gradients": (self.weight_gradients, WEIGHT_GRADIENTS),
-            "exact": (self.exact, EXACT),
-        }
-        for name, (choice, known) in choices.items():
-            if choice not in tuple(known):
-                raise _wrong(name, f"must be {_either(known)}, found {_shown(choice)}")
-        if self.int8_base and (self.optimizer.kind, self.optimizer.muon_dtype) == ("muon", "bfloat16"):
-            raise _wrong("muon_dtype", "must be float32 with base_precision int8, whose bits are equal on every CPU")
-        if self.redundancy not in (1, 2) or type(self.redundancy) is not int:
-            raise _wrong("redundancy", f"must be 1 or 2, found {_shown(self.redundancy)}")
-        if self.gradient_bits not in GRADIENT_BITS or type(self.gradient_bits) is not int:
-            raise _wrong("gradient_bits", f"must be 0, 6, 7, 8 or 16, found {_shown(self.gradient_bits)}")
-        if self.delta_bits not in DELTA_BITS or type(self.delta_bits) is not int:
-            raise _wrong("delta_bits", f"must be 0 or 4, found {_shown(self.delta_bits)}")
-        if self.delta_bits and not self.gradient_bits:
-            raise _wrong("delta_bits", f"{self.delta_bits} needs quantized gradients")
-        if self.weight_prediction and not self.delay:
-            raise _wrong("weight_prediction", "needs delay 1, which it makes up for")
-        if self.gradient_bits and self.weight_gradients != "step":
-            raise _wrong("weight_gradients", f"must be step with gradient_bits {self.gradient_bits}, found microbatch")
-        if self.int8_base and self.exact in (PORTABLE, MIXED):
-            raise _wrong(
-                "exact",
-                f"{self.exact} needs a float32 base. Leave it out with int8, where every CPU computes the same bits anyway",
-            )
-        if self.mixed and self.redundancy > 1:
-            raise _wrong("redundancy", "2 compares bits, which differ between the machines of a mixed session")
-        if self.mixed and not self.gradient_bits:
-            raise _wrong("exact", "mixed needs gradient_bits 8 or 16, because only quantized gradients add up anywhere")
-        if self.mixed and self.gradient_bits < MIXED_GRADIENT_BITS:
-            raise _wrong("exact", "mixed needs gradient_bits 8 or 16, for which the tolerance of its audits is set")
         if self.gradient_bits and self.microbatches > QUANTIZED_MICROBATCHES_MOST:
-            raise _wrong(
-                "microbatches",
-                f"must be at most {QUANTIZED_MICROBATCHES_MOST} with gradient_bits {self.gradient_bits}, found {self.microbatches}",
-            )
-        if not self._extensions_fit():
-            raise _wrong(
-                "extensions",
-                f"must be pairs of a step below {self.steps}, ascending, and a learning rate, found {_shown(self.extensions)}",
-            )
-        if not _are_pairs(self.columns):
-            raise _wrong("columns", f"must be pairs of names, sorted, each once, found {_shown(self.columns)}")
-        betas = self.optimizer.betas
-        if type(betas) is not tuple or len(betas) != 2:
-            raise _wrong("betas", f"must be two numbers, found {_shown(betas)}")
-        numbers = {
-            "lr": self.optimizer.lr,
-            "weight_decay": self.optimizer.weight_decay,
-            "eps": self.optimizer.eps,
-            "momentum": self.optimizer.momentum,
-            "sgd_momentum": self.optimizer.sgd_momentum,
-            "min_lr": self.schedule.min_lr,
-            "clip_norm": self.clip_norm,
-        }
-        for name, value in numbers.items():
-            if not _finite(value) or value < 0:
-                raise _wrong(name, f"must be a finite number of at least 0, found {_shown(value)}")
-        if not _finite(self.schedule.decay_share) or not 0 <= self.schedule.decay_share <= 1:
-            raise _wrong("decay_share", f"must be a number from 0 to 1, found {_shown(self.schedule.decay_share)}")
-        for beta in betas:
-            if not _finite(beta) or not 0 <= beta < 1:
-                raise _wrong("betas", f"must be two numbers of at least 0 and below 1, found {_shown(beta)}")
+            expected = f"at most {QUANTIZED_MICROBATCHES_MOST} with gradient_bits {self.gradient_bits}"
+            raise wrong("microbatches", must_be(expected, self.microbatches))
+
+    def _check_quantization(self) -> None:
+        if self.delta_bits and not self.gradient_bits:
+            raise wrong("delta_bits", f"{self.delta_bits} needs quantized gradients")
+        if self.weight_prediction and not self.delay:
+            raise wrong("weight_prediction", "needs delay 1, which it makes up for")
+        if self.gradient_bits and self.weight_gradients != "step":
+            raise wrong("weight_gradients", f"must be step with gradient_bits {self.gradient_bits}, found microbatch")
+
+    def _check_int8_base(self) -> None:
+        if not self.int8_base:
+            return
+        if (self.optimizer.kind, self.optimizer.muon_dtype) == ("muon", "bfloat16"):
+            raise wrong("muon_dtype", "must be float32 with base_precision int8, whose bits are equal on every CPU")
+        if self.exact in (PORTABLE, MIXED):
+            advice = "Leave it out with int8, where every CPU computes the same bits anyway"
+            raise wrong("exact", f"{self.exact} needs a float32 base. {advice}")
+
+    def _check_mixed(self) -> None:
+        if not self.mixed:
+            return
+        if self.redundancy > 1:
+            raise wrong("redundancy", "2 compares bits, which differ between the machines of a mixed session")
+        if not self.gradient_bits:
+            raise wrong("exact", "mixed needs gradient_bits 8 or 16, because only quantized gradients add up anywhere")
+        if self.gradient_bits < MIXED_GRADIENT_BITS:
+            raise wrong("exact", "mixed needs gradient_bits 8 or 16, for which the tolerance of its audits is set")
+
+    def _check_extensions(self) -> None:
+        pairs = self.extensions
+        if bounds.are_pairs(pairs) and all(
+            type(step) is int and bounds.is_finite(rate) and rate >= 0 for step, rate in pairs
+        ):
+            steps = [0, *(step for step, _ in pairs), self.steps]
+            if all(before < after for before, after in pairwise(steps)):
+                return
+        raise wrong("extensions", must_be(f"pairs of a step below {self.steps}, ascending, and a learning rate", pairs))
+
+    def _check_rates(self) -> None:
         # This is the largest product in the computation of a rate. If it is finite, all rates are.
         if not math.isfinite(float(self.optimizer.lr) * min(self.schedule.warmup, self.steps)):
-            warmup = self.schedule.warmup
-            raise _wrong("lr", f"must be smaller with a warmup of {warmup} steps, found {_shown(self.optimizer.lr)}")
+            raise wrong("lr", must_be(f"smaller with a warmup of {self.schedule.warmup} steps", self.optimizer.lr))
 
     @property
     def rows(self) -> int:
@@ -429,15 +413,6 @@ class Recipe(RecipeOptions):
         """Returns the recipe with a larger total of steps, of which the added ones have this learning rate."""
         return replace(self, steps=steps, extensions=(*self.extensions, (self.steps, learning_rate)))
 
-    def _extensions_fit(self) -> bool:
-        if type(self.extensions) is not tuple or not all(
-            type(pair) is tuple and len(pair) == 2 and type(pair[0]) is int and _finite(pair[1]) and pair[1] >= 0
-            for pair in self.extensions
-        ):
-            return False
-        steps = [0, *(step for step, _ in self.extensions), self.steps]
-        return not self.extensions or all(before < after for before, after in pairwise(steps))
-
     @property
     def clips_network(self) -> bool:
         """Whether gradients are clipped by their global norm, so that each update waits for the gradients of all VNodes."""
@@ -455,9 +430,9 @@ class Recipe(RecipeOptions):
     def check_delay(self) -> None:
         """Raises :class:`UsageError` unless sessions can have this delay."""
         if self.delay > 1:
-            raise _wrong("delay", f"must be 0 or 1, found {self.delay}")
+            raise wrong("delay", f"must be 0 or 1, found {self.delay}")
         if self.delay and not self.gradient_bits:
-            raise _wrong("delay", "1 needs gradient_bits, as with parallel data, because only contributors gain by it")
+            raise wrong("delay", "1 needs gradient_bits, as with parallel data, because only contributors gain by it")
 
     def needs(self) -> tuple[str, ...]:
         """Returns the :data:`FEATURES` that a PNode needs for this recipe."""
@@ -544,9 +519,9 @@ def _before(kind: type) -> dict[str, Any]:
 
 def check_sampling_seed(seed: int) -> None:
     """Raises :class:`UsageError` if a seed for sampling text is out of range."""
-    least, most = SAMPLING_SEEDS
-    if not least <= seed <= most:
-        raise _wrong("seed", f"must be from {least} to {most}, found {_shown(seed)}")
+    minimum, maximum = SAMPLING_SEEDS
+    if not minimum <= seed <= maximum:
+        raise wrong("seed", must_be(f"from {minimum} to {maximum}", seed))
 
 
 def _expect_made(what: str, value: object, kind: type, makers: Sequence[Callable[..., object]]) -> None:
@@ -559,42 +534,7 @@ def _expect_made(what: str, value: object, kind: type, makers: Sequence[Callable
     word = value if isinstance(value, str) else getattr(value, "__name__", "")
     meant = nearest(word.lower(), tuple(names), "none").strip("'")
     expected = names.get(meant, f"one of {', '.join(names.values())}")
-    raise UsageError(f"{what}: found {_shown(value)}, expected {expected}")
-
-
-def _wrong(argument: str, problem: str) -> UsageError:
-    return UsageError(f"{argument} {problem}", argument=argument)
-
-
-def _either(names: Collection[str]) -> str:
-    *most, last = names
-    return f"{', '.join(most)} or {last}"
-
-
-def _are_pairs(value: object) -> bool:
-    """Whether the value is a tuple of pairs of non-empty strings, sorted by their first elements, which are unique."""
-    if type(value) is not tuple or not all(type(pair) is tuple and len(pair) == 2 for pair in value):
-        return False
-    if not all(type(name) is str and name for pair in value for name in pair):
-        return False
-    names = [name for name, _ in value]
-    return names == sorted(set(names))
-
-
-def _finite(value: object) -> bool:
-    """Whether the value is an integer or a float (no bool) that is finite as a float."""
-    try:
-        return isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)
-    except OverflowError:
-        return False
-
-
-def _shown(value: object) -> str:
-    """Format a value for a message. Long ones are shortened."""
-    if type(value) is int and abs(value) > 10**40:
-        return "a number of more than 40 digits"
-    shown = repr(value)
-    return shown if len(shown) <= 60 else f"{shown[:60]}.."
+    raise UsageError(f"{what}: found {shown(value)}, expected {expected}")
 
 
 def grad_scale(grad_squares: list[float], clip_norm: float) -> float:
