@@ -349,13 +349,6 @@ def test_weights_that_the_tracker_cannot_cut_are_left_to_the_data_service() -> N
     assert list(pnodes[0].weights) == [sha("good")]
 
 
-def test_an_older_orchestrator_gets_no_message_that_it_does_not_know() -> None:
-    club = Club()
-    club.old = True
-    assert club.finish(club.join(weights={sha("norm"): b"norm"})) < 1
-    assert not club.heard[m.CachedWeights]
-
-
 def test_a_full_disk_is_reported_before_anything_is_downloaded() -> None:
     club = Club()
     (pnode,) = club.join(full=True)

@@ -1,7 +1,6 @@
 """Decisions about organizers, and about who may change the directory of people.
 
-An *organizer* is a person who administers the community with a personal key. Only a producer appoints, renews or removes one. Older versions
-skip the entry ``organizer``, and ignore the fields that :func:`attributed` adds to the others.
+An *organizer* is a person who administers the community with a personal key. Only a producer appoints, renews or removes one.
 """
 
 from __future__ import annotations

@@ -93,7 +93,7 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
 
 
 def has_own_readme(folder: Path) -> bool:
-    """Whether a folder has a README that no export has written, and that none may replace. Version 0.2.0 only wrote the license."""
+    """Whether a folder has a README that no export has written, and that none may replace. An export's may have only the license."""
     text = _readme(folder)
     return text is not None and _SIGNATURE not in text and not re.fullmatch("---\nlicense: .*\n---\n", text)
 

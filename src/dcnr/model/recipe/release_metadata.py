@@ -17,8 +17,7 @@ TRAINED = "trained"
 GGUF_TRAINED = "dcnr.trained"
 """Metadata key by which an exported GGUF file says that its weights were trained."""
 TOKENIZER_CONFIG = "tokenizer_config"
-"""Key in :attr:`ReleaseMetadata.generation` of the named tokens of ``tokenizer_config.json``. Version 0.2.0 refuses releases with further fields,
-but passes this key on."""
+"""Key in :attr:`ReleaseMetadata.generation` of the named tokens of ``tokenizer_config.json``."""
 SAME_IDS = "same_ids"
 """Key in :data:`TOKENIZER_CONFIG` of the hashes of tokenizer files with the same token ids, whose datasets also fit the release."""
 TEMPLATE_CHARACTERS = 100_000

@@ -20,8 +20,7 @@ class ValidateSession(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Validated(Message):
-    """Result of an evaluation: ``loss`` is the mean over the valid targets of ``rows`` validation examples. Older orchestrators leave out
-    the last examples if they do not fill a microbatch."""
+    """Result of an evaluation: ``loss`` is the mean over the valid targets of ``rows`` validation examples."""
 
     session: SessionId
     step: int

@@ -61,7 +61,7 @@ class AsOrganizer(Message):
     """One request in the name of the organizer with the personal ``key``. Answered by a :class:`~.people.Document` with that request's reply.
 
     The other fields are the requests that organizers may make. The roles of the gateway that sends this do not count. It is a call of its own,
-    because an older orchestrator would ignore a key inside the request, and act with those roles.
+    so that an orchestrator cannot overlook the key, and act with those roles.
     """
 
     key: str
