@@ -199,7 +199,7 @@ def test_threads_make_a_class_and_links_cost_time(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("catalogue", "node_types", "fits"),
     [
-        ("own", (), True),
+        ("own", offered(), True),
         ("", (), True),
         ("another", ("linear 2",), False),
         ("another", ("linear 1", "relu 1", "cost 2"), True),

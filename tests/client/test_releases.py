@@ -11,7 +11,7 @@ import pytest
 
 from dcnr.client.connect import AsyncClient
 from dcnr.compute.datasets.text import byte_tokenizer
-from dcnr.errors import NotFound, Refused, UnknownName, UsageError
+from dcnr.errors import NotFound, UnknownName, UsageError
 from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.templates import gpt, mlp
@@ -137,11 +137,6 @@ def test_a_rollback_names_the_release_that_it_leaves() -> None:
     assert fake.asked[-1] == m.RollBackModel(model="gpt", release=RELEASE.id, force=True)
     with pytest.raises(UnknownName, match="no release of a model 'other' is promoted"):
         ask(fake, lambda net: net.roll_back("other"))
-
-
-def test_an_orchestrator_of_an_earlier_version_has_no_releases() -> None:
-    fake = FakeNetwork({m.ListReleases: Refused("the program at o:1 is not an orchestrator of this version")})
-    assert ask(fake, lambda net: net.releases()) == ()
 
 
 def test_the_weights_of_a_session_have_the_defaults_of_the_release_where_it_all_began() -> None:

@@ -45,7 +45,7 @@ def test_a_pnode_serves_as_much_of_the_context_as_its_memory_allows() -> None:
     # Half of the least and of half of the rest, in pages.
     assert admitted(LEAST + 20_000 * NEEDS.cache.position) == 5120
     assert admitted(1 << 30) == POSITIONS
-    assert admitted(1 << 30, context=0) == 128, "the clients of an older orchestrator send no more"
+    assert admitted(1 << 30, context=0) == 128
 
 
 def test_a_longer_context_counts_before_speed_and_is_replaced_at_once() -> None:

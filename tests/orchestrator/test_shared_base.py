@@ -81,7 +81,8 @@ def test_an_auditor_beside_its_base_is_counted_as_its_pnode_counts_it():
     missing_bytes = auditors.missing_bytes(node, AuditNeeds(split=True, serving_class=None))
     lab.deliver(replace(message, serving="audit-a", audits=message.serving))
     granted_bytes = lab.heartbeat().budget[-1].least_bytes
-    assert missing_bytes + network.effects.nodes.free_bytes(node, None) == granted_bytes < served.weights.auditor_bytes
+    room_bytes = network.effects.nodes.free_bytes(node, None) + node.servings[0].spare_bytes
+    assert missing_bytes + room_bytes == granted_bytes < served.weights.auditor_bytes
 
 
 def test_a_pnode_that_serves_the_base_is_preferred():

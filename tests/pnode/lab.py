@@ -132,6 +132,11 @@ class Lab:
         self.do(
             LinkUp(peer=peer, incarnation=BOOT[peer], role=role, address=ADDRESS if role == "orchestrator" else peer)
         )
+        return self.without_passing()
+
+    def without_passing(self) -> Lab:
+        """Lets downloads of weights go on at once, because the lab's orchestrators order no pieces."""
+        self.machine._weights._trackers.clear()
         return self
 
     def deliver(self, message: m.Message, peer: PeerId = ORCHESTRATOR) -> None:

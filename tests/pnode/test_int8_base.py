@@ -354,7 +354,8 @@ def test_a_new_replica_counts_on_the_packed_file_of_training_but_not_on_that_of_
     lab, model = Lab(memory_bytes=4 * GIB).link(), Model("SmolLM2-1.7B")
     assert not refusal(lab, getattr(model, first))
     heartbeat = lab.heartbeat()
-    node = SimpleNamespace(servings=heartbeat.servings, packed=heartbeat.packed, budget=())
+    node = SimpleNamespace(servings=heartbeat.servings, packed=heartbeat.packed)
+    spare_bytes = sum(state.spare_bytes for state in node.servings)
     need = ReplicaNeeds(
         serving="another",
         model="",
@@ -369,10 +370,8 @@ def test_a_new_replica_counts_on_the_packed_file_of_training_but_not_on_that_of_
     )
     nodes = SimpleNamespace(free_bytes=lambda node, session: 0, transient_bytes=lambda node: 0)
     full = SimpleNamespace(nodes=nodes, may_preempt=lambda replica: False)
-    assert need.free_on(node, full) == shares * packed_bytes(model.network)
-    assert replace(need, packed="other weights").free_on(node, full) == 0
-    node.packed = [replace(file, digest="") for file in node.packed]  # As an older PNode reports them.
-    assert need.free_on(node, full) == shares * packed_bytes(model.network)
+    assert need.free_on(node, full) == spare_bytes + shares * packed_bytes(model.network)
+    assert replace(need, packed="other weights").free_on(node, full) == spare_bytes
 
 
 def downloaded(lab):

@@ -28,7 +28,7 @@ def linked(known, memory_bytes=1 << 30):
     lab = Lab(community=known, memory_bytes=memory_bytes).link()
     lab.deliver(m.Orchestrators(addresses=(), standbys=("a-standby:1", "relay/r/behind-a-nat")))
     lab.do(LinkUp(peer=STANDBY, incarnation=START, role="orchestrator", address="a-standby:1"))
-    return lab
+    return lab.without_passing()
 
 
 def from_standby(lab, message):

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from dcnr.base.limits import Limits
 from dcnr.errors import CorruptObject, InvalidData, NotFound, Refused, Unavailable
 from dcnr.ids import SessionId, Sha256
+from dcnr.protocol.session.grants import Grant
 from dcnr.protocol.session.log import object_key
 from dcnr.runtime.data_service.snapshot_store import SnapshotStore, WithholdingSnapshotStore
 from dcnr.runtime.home.home import HomeFolder
@@ -34,6 +35,10 @@ class Bench:
     def __init__(self, path: Path, limits: Limits | None = None) -> None:
         self.home = HomeFolder(path)
         self.shelf = SnapshotStore(self.home, limits or Limits(object_chunk_bytes=100))
+
+    def grant(self) -> str:
+        grant = Grant(session=SESSION, instance=1, step=1, sender="x", size_bytes=2000)
+        return grant.token(self.shelf.secret)
 
     def put(self, key: str, token: str, data: bytes) -> None:
         asyncio.run(self.shelf.put_object(key, token, chunks_of(data)))
@@ -57,7 +62,7 @@ def bench(tmp_path: Path) -> Bench:
 def test_a_shelf_that_withholds_takes_states_and_gives_none_back(bench: Bench) -> None:
     bench.shelf = WithholdingSnapshotStore(bench.home, Limits(object_chunk_bytes=100))
     bench.shelf.admit(SESSION, "secret")
-    bench.put(KEY, "secret", DATA)
+    bench.put(KEY, bench.grant(), DATA)
     assert bench.home.peer_snapshot(SESSION, SHA256) == DATA
     with pytest.raises(NotFound):
         bench.get(KEY, "secret")
@@ -65,7 +70,7 @@ def test_a_shelf_that_withholds_takes_states_and_gives_none_back(bench: Bench) -
 
 def test_an_uploaded_object_is_returned_and_lies_in_the_shelf_folder(bench: Bench) -> None:
     bench.shelf.admit(SESSION, "secret")
-    bench.put(KEY, "secret", DATA)
+    bench.put(KEY, bench.grant(), DATA)
     assert bench.get(KEY, "secret") == DATA
     assert bench.home.peer_snapshot(SESSION, SHA256) == DATA
     assert bench.home.snapshot(SESSION, SHA256) is None
@@ -74,7 +79,7 @@ def test_an_uploaded_object_is_returned_and_lies_in_the_shelf_folder(bench: Benc
 @pytest.mark.parametrize("start", [1, 100, len(DATA) - 1, len(DATA)])
 def test_a_state_is_read_from_an_offset(bench: Bench, start: int) -> None:
     bench.shelf.admit(SESSION, "secret")
-    bench.put(KEY, "secret", DATA)
+    bench.put(KEY, bench.grant(), DATA)
 
     async def got() -> tuple[int, bytes]:
         size, chunks = await bench.shelf.get_object(KEY, "secret", start)
@@ -141,7 +146,7 @@ def test_a_key_that_is_no_states_is_refused(bench: Bench, key: str) -> None:
     with pytest.raises(Refused):
         bench.get(key, "secret")
     with pytest.raises(Refused):
-        bench.put(key, "secret", DATA)
+        bench.put(key, bench.grant(), DATA)
 
 
 @pytest.mark.trial
@@ -164,14 +169,14 @@ def test_bytes_come_back_as_they_were(tmp_path_factory: pytest.TempPathFactory, 
     bench = Bench(tmp_path_factory.mktemp("home"))
     key = object_key(SESSION, Sha256(hashlib.sha256(data).hexdigest()))
     bench.shelf.admit(SESSION, "secret")
-    bench.put(key, "secret", data)
+    bench.put(key, bench.grant(), data)
     assert bench.get(key, "secret") == data
 
 
 def test_bytes_that_do_not_hash_to_their_name_are_not_kept(bench: Bench) -> None:
     bench.shelf.admit(SESSION, "secret")
     with pytest.raises(CorruptObject):
-        bench.put(KEY, "secret", DATA[:-1])
+        bench.put(KEY, bench.grant(), DATA[:-1])
     assert bench.home.peer_snapshot(SESSION, SHA256) is None
 
 
@@ -183,12 +188,12 @@ def test_a_missing_object_is_not_found(bench: Bench) -> None:
 
 def test_a_damaged_object_is_not_found_unless_there_is_a_second_copy(bench: Bench, tmp_path: Path) -> None:
     bench.shelf.admit(SESSION, "secret")
-    bench.put(KEY, "secret", DATA)
+    bench.put(KEY, bench.grant(), DATA)
     (path,) = (tmp_path / "guarded").rglob("*.safetensors")
     path.write_bytes(DATA[1:])
     with pytest.raises(NotFound):
         bench.get(KEY, "secret")
-    bench.put(KEY, "secret", DATA)
+    bench.put(KEY, bench.grant(), DATA)
     bench.home.keep_snapshot(SESSION, SHA256, DATA)
     path.write_bytes(DATA[1:])
     assert bench.get(KEY, "secret") == DATA
@@ -209,7 +214,7 @@ def test_a_full_disk_is_said(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(bench.home, "write_peer_snapshot", guarding)
     bench.shelf.admit(SESSION, "secret")
     with pytest.raises(Unavailable, match="No space left"):
-        bench.put(KEY, "secret", DATA)
+        bench.put(KEY, bench.grant(), DATA)
 
 
 def test_more_than_a_state_may_have_is_refused_on_the_way(tmp_path: Path) -> None:
@@ -224,7 +229,7 @@ def test_more_than_a_state_may_have_is_refused_on_the_way(tmp_path: Path) -> Non
             yield bytes(300)
 
     with pytest.raises(InvalidData, match="1000 bytes"):
-        asyncio.run(bench.shelf.put_object(KEY, "secret", endless()))
+        asyncio.run(bench.shelf.put_object(KEY, bench.grant(), endless()))
     assert taken == 1200
 
 

@@ -45,15 +45,15 @@ async def test_the_first_transfers_with_the_new_pnode_succeed(tmp_path: Path, po
     ):
         async with Member(tmp_path, OLD, snapshots=before.shelf) as old:
             address = old.address
-            await first.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, address)
+            await first.put_object(NOBODY, SESSION, SHA256, before.grant, DATA, address)
         client = first if pooled else second
         async with Member(tmp_path, NEW, listen=address, snapshots=after.shelf) as new:
             if download:
-                await unaffected.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, address)
+                await unaffected.put_object(NOBODY, SESSION, SHA256, after.grant, DATA, address)
                 downloads = (client.get_object(NOBODY, SESSION, SHA256, TOKEN, address) for _ in range(2))
                 assert await asyncio.gather(*downloads) == [DATA, DATA]
             else:
-                await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, address)
+                await client.put_object(NOBODY, SESSION, SHA256, after.grant, DATA, address)
                 assert await asyncio.to_thread(after.home.peer_snapshot, SESSION, SHA256) == DATA
             assert security.peer_at(address) == new.id
 
@@ -66,7 +66,7 @@ async def test_a_pinned_address_that_stops_answering_does_not_hide_the_next_one(
     ):
         async with Member(tmp_path, OLD, snapshots=guard.shelf) as first:
             addresses = f"{first.address},{second.address}"
-            await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, addresses)
+            await client.put_object(NOBODY, SESSION, SHA256, guard.grant, DATA, addresses)
         with pytest.raises(Unreachable):
             await client.get_object(NOBODY, SESSION, SHA256, TOKEN, addresses)
         assert await client.get_object(NOBODY, SESSION, SHA256, TOKEN, addresses) == DATA

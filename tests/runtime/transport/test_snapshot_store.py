@@ -16,6 +16,7 @@ import pytest
 from dcnr.base.limits import Limits
 from dcnr.errors import CorruptObject, NotFound, Refused, Unavailable, Unreachable
 from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.protocol.session.grants import Grant
 from dcnr.runtime.data_service.pacer import Pacer
 from dcnr.runtime.data_service.snapshot_store import SnapshotStore
 from dcnr.runtime.home.home import HomeFolder
@@ -38,6 +39,8 @@ class Guard:
         self.home = HomeFolder(path)
         self.shelf = SnapshotStore(self.home, LIMITS)
         self.shelf.admit(SESSION, TOKEN)
+        grant = Grant(session=SESSION, instance=1, step=1, sender="x", objects=1000, size_bytes=1 << 30)
+        self.grant = grant.token(self.shelf.secret)
         self.address = ""
         self.asked = 0
 
@@ -61,9 +64,9 @@ async def serving(path: Path) -> AsyncIterator[tuple[Guard, DataClient]]:
 
 async def test_a_state_is_put_and_got(tmp_path: Path) -> None:
     async with serving(tmp_path) as (guard, client):
-        await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, guard.address)
+        await client.put_object(NOBODY, SESSION, SHA256, guard.grant, DATA, guard.address)
         assert await asyncio.to_thread(guard.home.peer_snapshot, SESSION, SHA256) == DATA
-        await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, guard.address)  # Once more is no error.
+        await client.put_object(NOBODY, SESSION, SHA256, guard.grant, DATA, guard.address)  # Once more is no error.
         assert await client.get_object(NOBODY, SESSION, SHA256, TOKEN, guard.address) == DATA
 
 
@@ -75,7 +78,7 @@ async def test_states_that_have_to_wait_hold_up_no_other_one(tmp_path: Path) -> 
         hashes = [Sha256(hashlib.sha256(state).hexdigest()) for state in states]
         async with asyncio.timeout(20), asyncio.TaskGroup() as uploads:
             for sha256, state in zip(hashes, states, strict=True):
-                uploads.create_task(client.put_object(NOBODY, SESSION, sha256, TOKEN, state, guard.address))
+                uploads.create_task(client.put_object(NOBODY, SESSION, sha256, guard.grant, state, guard.address))
         found = [await asyncio.to_thread(guard.home.peer_snapshot, SESSION, sha256) for sha256 in hashes]
         assert found == states
 
@@ -92,7 +95,7 @@ async def test_states_leave_no_faster_than_the_owner_allows(tmp_path: Path, monk
     monkeypatch.setattr(pacer, "take", counted)
     async with serving(tmp_path) as (guard, client):
         client._pacer = guard.shelf._pacer = pacer
-        await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, guard.address)
+        await client.put_object(NOBODY, SESSION, SHA256, guard.grant, DATA, guard.address)
         assert sum(waited_for) == len(DATA)
         assert await client.get_object(NOBODY, SESSION, SHA256, TOKEN, guard.address) == DATA
         assert sum(waited_for) == 2 * len(DATA)
@@ -108,7 +111,7 @@ async def test_refusals_come_back_with_their_reasons(tmp_path: Path) -> None:
         with pytest.raises(Refused, match="token is not valid"):
             await client.put_object(NOBODY, SESSION, SHA256, "another", DATA, guard.address)
         with pytest.raises(CorruptObject):
-            await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA[1:], guard.address)
+            await client.put_object(NOBODY, SESSION, SHA256, guard.grant, DATA[1:], guard.address)
         assert await asyncio.to_thread(guard.home.peer_snapshot, SESSION, SHA256) is None
 
 
@@ -122,7 +125,7 @@ async def test_a_full_disk_is_told_after_one_try(tmp_path: Path) -> None:
 
         guard.home.write_peer_snapshot = full  # type: ignore[method-assign]
         with pytest.raises(Unavailable, match="No space left"):
-            await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, guard.address)
+            await client.put_object(NOBODY, SESSION, SHA256, guard.grant, DATA, guard.address)
         assert guard.asked == 1
 
 
@@ -140,8 +143,8 @@ async def test_an_object_that_cannot_be_read_any_more_ends_its_upload(tmp_path: 
 
     async with serving(tmp_path) as (guard, client):
         with pytest.raises(OSError, match="Input/output error"):
-            await client.put_object(NOBODY, SESSION, SHA256, TOKEN, Damaged(), guard.address)
-        await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, guard.address)
+            await client.put_object(NOBODY, SESSION, SHA256, guard.grant, Damaged(), guard.address)
+        await client.put_object(NOBODY, SESSION, SHA256, guard.grant, DATA, guard.address)
         assert await asyncio.to_thread(guard.home.peer_snapshot, SESSION, SHA256) == DATA
 
 
