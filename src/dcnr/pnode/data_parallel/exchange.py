@@ -174,7 +174,7 @@ class ShardExchange:
                 session=self._shared,
                 sha256=sha256,
                 size_bytes=order.object.size_bytes,
-                token=order.token or order.grant,
+                token=order.token or order.grant or self._contributor.ticket.token,  # The last is for downloads.
                 address="" if order.token else ",".join(order.peer.addresses),
             )
         )
