@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from dcnr.base.limits import VERSION
 from dcnr.cli.explain import _explain_pnode
 from dcnr.cli.nodes import _credit, _drained, nodes
 from dcnr.cli.show.health import warnings
@@ -37,6 +38,7 @@ def node(peer: str = "p", name: str = "", **changed: Any) -> NodeInfo:
             version_max=1,
         ),
         capabilities=Capabilities(
+            version=VERSION,
             cores=1,
             memory_bytes=1,
             architecture="x",
@@ -117,7 +119,7 @@ def test_explain_shows_the_same_state(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_status_warns_of_distrusted_and_quarantined_pnodes() -> None:
     settled = [node(), node(quarantine="wrong", excluded=True)]
     counts = dict.fromkeys(("uptime_s", "nodes", "sessions_running", "sessions", "resident_bytes"), 0)
-    status = Status(descriptor=node().descriptor, store="", is_standby=True, **counts)
+    status = Status(descriptor=node().descriptor, store="", is_standby=True, version=VERSION, **counts)
     assert warnings(status, settled) == []
     (warning,) = warnings(status, [*settled, node(distrust="differs"), node(quarantine="wrong")])
     assert warning.startswith("2 PNodes are distrusted or quarantined")
@@ -142,6 +144,10 @@ def test_the_list_fits_a_terminal_with_whole_ids(
         ["a" * 40, "my", "laptop", "green,", "1", "guest"],
         ["leaving"],
         ["b" * 40, invented("b" * 40), "green", "0", "trusted"],
+        [],
+        ["name", "version", "disk", "home"],
+        ["my", "laptop", VERSION, "unknown", "unknown"],
+        [invented("b" * 40), VERSION, "unknown", "unknown"],
     ]
 
 

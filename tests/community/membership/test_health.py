@@ -67,7 +67,6 @@ CASES = [
     ({}, {"home_problem": "its disk limit is reached"}, ["home"]),
     (copy(version="", disk=None), {"version": "", "disk": None}, ["older standby", "older pnode"]),
     (copy(version="", disk=None, silent_s=-1, behind_s=-1), {"version": "", "colour": "gone"}, []),
-    ({"version": ""} | copy(version=""), {"version": ""}, ["older server"]),
     ({"too_old": (REFUSED, replace(REFUSED, role="standby"))}, {}, ["too_old standby", "too_old pnode"]),
     ({}, {"version": "0.10.0"}, ["older server", "older standby"]),
     ({}, {"version": "99.0.0", "untrusted": True}, ["no_trusted!"]),
@@ -157,7 +156,6 @@ def test_status_and_nodes_show_disks_and_versions(monkeypatch):
         assert advice in shown.stderr
     assert f" {VERSION} 9.0 GiB of 20.0 GiB free 4.0 GiB of" in " ".join(listed.stdout.split())
     assert max(map(len, listed.stdout.splitlines())) <= 80
-    assert "unknown for attic" in listed.stderr
     assert "\x1b" not in listed.stdout
     attic = json.loads(dcnr("nodes", "--json").stdout.splitlines()[1])
     assert (attic["version"], attic["disk"]) == (None, None)

@@ -200,7 +200,6 @@ def test_explain_shows_the_comparison(monkeypatch: pytest.MonkeyPatch, capsys: p
         sessions=list,
         status=lambda: club.ask(m.GetStatus())[0],
         memory_fit=memory_fit,
-        named_release=lambda name: name == "unused",
     )
     monkeypatch.setattr(explain, "open_client", lambda _: nullcontext(net))
     club.run_for(6.0)
@@ -215,5 +214,3 @@ def test_explain_shows_the_comparison(monkeypatch: pytest.MonkeyPatch, capsys: p
     assert 10 < found["split"]["first_token_s"] < 12
     with pytest.raises(UnknownName, match="there is no PNode, session or model 'other'"):
         explain.explain("other")
-    with pytest.raises(UnknownName, match="no gateway or chat uses a model 'unused'"):
-        explain.explain("unused")

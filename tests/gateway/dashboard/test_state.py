@@ -79,13 +79,13 @@ async def test_viewers_hear_of_a_slow_orchestrator_and_its_answer_counts():
 
 async def test_the_loss_of_a_contributor_is_shown_and_that_of_an_idle_machine_is_only_an_event():
     async with watched(crowd := Crowd()) as state:
-        crowd.emit("pnode_gone", session="", peer=peer(0), reason="it left")
+        crowd.emit("pnode_gone", session="", peer=peer(0), reason="it left", contributed=False)
         assert not (await state(lambda found: found["events"]))["incidents"]
         crowd.contributes = True
         await state(lambda found: "computes gradients for 'tiny'" in found["machines"][peer(1)]["doing"])
         crowd.gone = {1}
         await state(lambda found: found["machines"][peer(1)]["state"] == "gone")
-        crowd.emit("pnode_gone", session="", peer=peer(1), reason="it was silent")
+        crowd.emit("pnode_gone", session="", peer=peer(1), reason="it was silent", contributed=True)
         assert (await incident(crowd, state))["text"] == "Others compute its microbatches. Nothing was lost."
 
 
