@@ -1,4 +1,4 @@
-"""All limits of the program, with their reasons. None of them can change a bit of a weight."""
+"""The limits that several modules read, or that tests set, with their reasons. None of them can change a bit of a weight."""
 
 from __future__ import annotations
 
@@ -34,8 +34,6 @@ class Limits:
     """Silence after which a PNode is shown as yellow, without further consequences: slightly more than three missed heartbeats."""
     red_after_s: float = 5.0
     """Silence after which a peer counts as lost. A busy laptop may pause for seconds; a false alarm costs a rollback, never a bit."""
-    silence_factor: float = 2.0
-    """Multiple of a peer's longest recent silence that is tolerated beyond ``red_after_s``: heartbeats wait behind other bytes."""
     red_most_s: float = 30.0
     """Upper bound of the tolerated silence: a connection on which 100 bytes take longer carries no training."""
     link_grace_s: float = 1.0
@@ -47,8 +45,6 @@ class Limits:
     """Time after which two hosts that reach the orchestrator but not each other are separated. It covers many retries of the link."""
     pair_memory_s: float = 300.0
     """Time for which two PNodes that could not reach each other get no neighboring VNodes."""
-    probation_first_s: float = 60.0
-    """Probation of a PNode that was lost twice, in which it only gets VNodes as a last resort. Every further loss doubles it."""
     probation_most_s: float = 3600.0
     """Longest probation of a PNode. Losses that are older than this do not count any more."""
     node_forgotten_s: float = 3600.0
@@ -83,8 +79,6 @@ class Limits:
     """Time after which a GPU that has crashed, hung, or was needed by another program, is tried again for serving. It doubles each time."""
     gpu_retry_most_s: float = 2 * 3600.0
     """Longest pause after a GPU's failure. After as long without one, the pauses begin anew."""
-    gpu_comparison_s: float = 1800.0
-    """Least interval at which a response of a GPU is compared with the CPU's logits. That takes one core up to two minutes."""
     gpu_patience_s: float = 20.0
     """Time that a GPU may take for a batch, in addition to 30 times its usual time, or ten times the CPU's. After that it counts as hanging."""
     worker_proven_s: float = 3600.0
@@ -99,8 +93,6 @@ class Limits:
     disk_least_bytes: int = 10 << 30
     """Smallest default disk limit of a PNode's home: room to pack the weights of a model with 3 billion parameters
     beside their download."""
-    disk_share: float = 0.5
-    """Share of the disk space that is free or used by the home, which is the default limit. The rest stays with the machine's owner."""
     disk_high_water_share: float = 0.9
     """Share of the disk limit from which a PNode evicts files and refuses new work. The rest is for the work that it has accepted."""
     cache_spare_bytes: int = 1 << 30
@@ -127,23 +119,13 @@ class Limits:
     50 steps a second takes 1,600, and faster machines do more steps."""
     frames_burst: float = 20_000.0
     """Burst size of ``frames_per_s``: as many frames as may have waited for a link (``link_queue``)."""
-    flood_pause_s: float = 60.0
-    """Time for which a member that has exceeded ``frames_per_s`` gets no new link."""
     calls_per_s: float = 1_000.0
     """Rate limit for the RPCs of one member of a community, with a burst size of ``calls_burst``."""
     calls_burst: float = 5_000.0
-    non_member_calls_per_s: float = 10.0
-    """Rate limit for the RPCs of all non-members at one address. They can only ask to join, which may add objects to the store."""
-    non_member_calls_burst: float = 200.0
-    """Burst size for the RPCs of non-members at one address: a classroom that joins at once."""
     link_queue: int = 20_000
     """Largest number of frames that wait on a link. Longer queues mean that the peer does not read: the link is closed."""
     keepalive_interval_s: float = 4.0
     """Interval of transport pings, which keep NAT entries alive. Heartbeats detect dead peers, so a paused peer is not cut off early."""
-    keepalive_timeout_s: float = 4.0
-    """Time after which a connection is closed if the other machine does not acknowledge its bytes."""
-    dial_back_ports: int = 4
-    """Most ports in one dial-back request ("connect to me, to test if I am reachable"): the peer's own and the router's, and spares."""
     dial_backs_per_minute: int = 300
     """Rate limit for dial-back requests per IP address or IPv6 /64: 100 machines behind one NAT, each asking every ``reach_interval_s``."""
     dial_backs_at_once: int = 50
@@ -162,27 +144,17 @@ class Limits:
     """Initial backoff before a lost relay is tried again, which doubles each time. Restarted programs are back within seconds."""
     relay_retry_most_s: float = 120.0
     """Longest backoff before a lost relay is tried again."""
-    near_timeout_s: float = 0.5
-    """Connect timeout for an address in the same LAN, which answers within milliseconds or not at all."""
-    near_retry_s: float = 60.0
-    """Time for which a LAN address that did not answer is not tried again: some networks isolate their machines."""
     relay_peers: int = 200
     """Largest number of peers that wait for connections at one relay. Each has a connection and some kilobytes there."""
     relay_connections: int = 64
     """Largest number of connections to one peer through a relay: one for each neighbour in a session, and some for states."""
     relay_connections_of_one: int = 16
     """Most relayed connections of one member to one peer, so that nobody crowds out others. It needs one, and some for states."""
-    relay_bytes_per_s: float = 25e6
-    """Bandwidth limit of all connections to one peer through a relay: 100 Mbit/s in each direction, more than most volunteers have."""
     relay_silence_s: float = 12.0
     """Silence after which peers leave a relay, and avoid it for as long. The relay sends a keepalive every third of this time. The
     transport would notice a hanging relay only after a minute."""
-    relay_message_bytes: int = 4 << 10
-    """Least size that a relayed message counts for in the bandwidth limit, because a smaller one takes the relay as long: 0.1 ms."""
     relay_idle_s: float = 30.0
     """Idle time after which a relayed connection counts as dead: both ends send a ping every ``keepalive_interval_s``."""
-    relay_piece_bytes: int = 256 << 10
-    """Most bytes in one message through a relay; more do not make it faster."""
     reply_bytes: int = 64 << 20
     """Largest reply to a client, such as the complete log of a session."""
     transfer_timeout_s: float = 300.0
@@ -249,18 +221,12 @@ class Limits:
     """How often a running session checks for a better placement. PNodes typically join within minutes."""
     rebalance_steps: int = 5
     """Number of steps that measure the speed of a placement before it is compared."""
-    rebalance_share: float = 0.8
-    """Share to which a move must shrink the predicted time of the slowest pipeline stage, because predictions are inexact."""
-    rebalance_factor: float = 3.0
-    """Multiple of its cost that a move of a session must save over the rest of the run."""
     move_cost_s: float = 3.0
     """Cost of a move: the pipeline runs empty, and states are written, sent and loaded (measured: 1 to 2 s on one machine)."""
     recover_wait_s: float = 30.0
     """Time for which a restarted orchestrator waits for hosts before it moves their VNodes. PNodes reconnect within ``redial_most_s``."""
     client_patience_s: float = 60.0
     """Time for which a client that follows a session retries a lost network: twice ``recover_wait_s``."""
-    pnode_patience_s: float = 60.0
-    """Time for which a client that creates a session waits for the first PNode, whose speed measurement takes up to a minute."""
     serving_ttl_s: float = 120.0
     """Idle time after which a model that was loaded on PNodes for inference or evaluation is unloaded."""
     serving_poll_s: float = 5.0
@@ -296,8 +262,6 @@ class Limits:
     http_idle_connections: int = 1024
     """Most idle connections of a gateway, enough for all people to connect at once; a new one evicts the oldest. A low descriptor limit
     reduces them, and the requests."""
-    http_json_depth: int = 64
-    """Deepest nesting of a request body. JSON schemas need about 20 levels, and Python's recursion ends near 1,000."""
     http_body_bytes: int = 4 << 20
     """Largest request to a gateway: 64 prompts of 2,000 tokens as numbers take 1 MB."""
     document_upload_bytes: int = 25 << 20
@@ -305,10 +269,6 @@ class Limits:
     http_answers: int = 128
     """Most completions in one request to a gateway: as many as OpenAI allows."""
     http_stop_texts: int = 16
-    http_stop_characters: int = 500
-    """Length of the longest of a request's ``http_stop_texts`` stop strings. They are searched for after each token."""
-    http_tools: int = 128
-    """Most tools in one request to a gateway: as many as OpenAI allows."""
     http_logprobs: int = 20
     """Most top log probabilities per token that a request to a gateway may ask for: as many as OpenAI allows."""
     http_silence_s: float = 5.0
@@ -317,10 +277,6 @@ class Limits:
     """Rate limit of one person at a gateway: a fast reviewer needs 60. As many requests may come at once."""
     person_requests_open: int = 8
     """Most open requests of one person at a gateway: a browser opens six connections."""
-    person_examples_per_day: int = 2000
-    """Rate limit of one person's submissions at an orchestrator: at most 64 MiB a day."""
-    person_weight_most: float = 4.0
-    """Share of the queue for the person with the most validated work, relative to that of a person without any."""
     people_refresh_s: float = 2.0
     """Age at which a gateway fetches the whole list of people again, and time within which a removal ends a running response."""
     people_stale_s: float = 8.0
@@ -329,20 +285,10 @@ class Limits:
     """Pause between two searches for submitted texts that a crash has left behind. Each lists all texts."""
     ballot_tokens: int = 384
     """Longest answer in a ballot: about a phone's screen."""
-    ballot_reasoning_tokens: int = 2048
-    """Further tokens for the hidden reasoning before an answer in a ballot. A voter waits for them, some minutes at most."""
     dashboard_viewers: int = 64
     """Most open dashboards of a gateway, with an API key and without one each. So they leave most of ``http_requests`` to inference."""
     dashboard_interval_s: float = 1.0
     """Time between two updates of a dashboard. It is longer if the orchestrator needs more than a tenth of it to respond."""
-    dashboard_events: int = 400
-    """Most events on a dashboard, of which at most half are details."""
-    dashboard_same_event_s: float = 5.0
-    """Window in which the dashboard merges equal events of two orchestrators: a PNode registers at all of them at about one time."""
-    dashboard_points: int = 240
-    """Most points of a loss curve on the dashboard: one for every three pixels. A longer curve is averaged down."""
-    dashboard_sessions: int = 8
-    """Most ended sessions on the dashboard, the newest ones: more curves cannot be told apart."""
     http_leave_s: float = 3.0
     """Time for which a gateway finishes open responses after SIGTERM. `dcnr up` kills its processes after 5 s."""
     default_max_tokens: int = 2048
@@ -360,29 +306,16 @@ class Limits:
     minutes behind: S3 servers refuse the requests of one that differs by more."""
     direct_retry_first_s: float = 10.0
     """Initial backoff after a failed direct read from the store, in which a PNode reads through the orchestrator. It doubles each time."""
-    direct_retry_most_s: float = 600.0
-    """Longest backoff after a failed direct read from the store. An attempt takes seconds where the store cannot be reached."""
     chunk_bytes: int = 1 << 20
     """Most payload of one chunk of a tensor. Measured over TLS on one machine, 256 KiB are slower by two fifths and 2 MiB by a tenth."""
-    chunk_least_bytes: int = 8 << 10
-    """Least payload of one chunk: 0.07 s at 1 Mbit/s, and its frame adds less than 1 %."""
     gossip_interval_s: float = 2.0
     """Pause between two gossip rounds. Sessions do not wait for them: an orchestrator notices the loss of a host by its heartbeats."""
     record_renewal_s: float = 1200.0
     """How often a peer signs its record anew. An orchestrator of 10,000 peers thus receives 8 records per second."""
     record_lifetime_s: float = 3600.0
     """Age after which gossip drops a peer's record, unless the charter names it as an orchestrator: the peer has missed two renewals."""
-    neighbours_least: int = 4
-    """Number of other PNodes to which a PNode keeps links, so that they notice its failure, and it finds the community when all
-    orchestrators have gone. A network in which everybody has four random neighbors is practically never partitioned."""
     view_peers: int = 64
     """Size of a PNode's partial view of the community: about five peers at each Kademlia distance among 10,000."""
-    members_most: int = 20_000
-    """Most peers in an orchestrator's view of the community. Each needs about 2 KB of memory."""
-    gossip_messages_per_s: float = 20.0
-    """Rate limit for the gossip messages and records from one peer. Two are usual; a record takes 0.1 ms to verify."""
-    gossip_burst: float = 400.0
-    """Burst size for the gossip of one peer, as after a long silence. A peer that exceeds it loses its link."""
     connection_queue_s: float = 0.4
     """Queueing delay that the send window allows beyond a round trip: enough that a connection never runs empty while an acknowledgment is
     on its way, and little for a heartbeat to wait."""
@@ -399,14 +332,6 @@ class Limits:
     uplink_pause_s: float = 2.0
     """Time without an acknowledgment from any PNode after which the object bytes in flight are written off, and the uplink's speed is
     measured anew. The smallest piece takes 0.7 s at 100 kbit/s."""
-    connection_waited_s: float = 0.02
-    """Delay beyond a round trip (and half of one at least) from which a chunk counts as queued. Processes add milliseconds."""
-    connection_waited_chunks: int = 8
-    """Surplus of queued chunks at which a connection counts as saturated. A single pause of a process delays one acknowledgment."""
-    connection_change_factor: float = 1.5
-    """Least factor by which a measured speed must change before placement uses it, so that noise moves no session."""
-    near_round_trip_s: float = 0.003
-    """Round trip below which a PNode counts as being in the orchestrator's LAN. Home connections have 5 ms and more."""
     upload_least_bytes_per_s: float = 12_500.0
     """Speed by which the size of an upload or download extends ``transfer_timeout_s``: 100 kbit/s, a poor mobile connection."""
     connection_window_most_bytes: int = 64 << 20
@@ -415,8 +340,6 @@ class Limits:
     """Payload of one chunk of an object. An orchestrator holds 4 MB of them per transfer, 8 MB with 1 MiB (measured with eight)."""
     download_piece_bytes: int = 32 << 10
     """Least payload of one message of a download: 2.6 s at 100 kbit/s, which is less than ``red_after_s``."""
-    download_ahead_bytes: int = 5 << 20
-    """Written bytes of a download that may still be buffered, and so do not show the speed. gRPC allows 4 MiB (measured)."""
     max_num_seqs: int = 16
     """Most sequences in one continuous batch. With 16, decoding on a CPU is limited mostly by arithmetic, so more gain little."""
     parameters_per_serving_thread: int = 16_000_000
@@ -429,20 +352,12 @@ class Limits:
     """Most tokens in a request's ``logit_bias``. Each step of a split model sends them through all pipeline stages."""
     grammar_bytes: int = 256 << 10
     """Largest grammar of a request, with all its JSON schemas but without their descriptions. Receipts and audits carry it."""
-    schema_depth: int = 20
-    """Deepest nesting of subschemas in a JSON schema. OpenAI allows 10."""
-    schema_subschemas: int = 5000
-    """Most subschemas in a JSON schema: as many as OpenAI allows properties."""
     grammar_cpu_s: float = 1.0
     """CPU time in which a gateway must compile a request's grammar. Usual ones take milliseconds."""
-    replica_grammar_cpu_s: float = 10.0
-    """CPU time in which a PNode must compile a grammar. It may be much slower than the gateway that has accepted it."""
     mask_cpu_s: float = 0.01
     """Average CPU time that a token mask may take if a decode step is shorter, beyond ``grammar_cpu_s`` in all. Usual ones take 0.1 ms."""
     parser_least_bytes: int = 32 << 20
     """Memory for a replica's grammars and their parsers within ``serving_overhead_bytes``. A usual one takes up to a few MB."""
-    parser_extra_bytes: int = 256 << 20
-    """Most memory that a replica reserves for grammars beyond ``parser_least_bytes``. A long string with ``maxLength`` takes 50 MB."""
     max_logprobs: int = 100
     """Most top log probabilities that a PNode returns per token. Clients ask for up to 20."""
     stream_interval_s: float = 0.05
@@ -507,9 +422,6 @@ class Limits:
     """Size of a PNode's prefetch of examples: text for dozens of microbatches, and less than ``connection_queue_s`` at 2 Mbit/s."""
     direct_timeout_s: float = 5.0
     """Deadline for a PNode's direct read of a remote table, after which it asks the data service."""
-    tables_at_once: int = 3
-    """Most shards of remote tables that are built concurrently, from different servers. Each needs some 10 MB of memory, and twice
-    ``table_chunk_bytes`` more in the worst case."""
     silent_server_s: float = 60.0
     """Time for which the server of a remote table is not asked after three timeouts in a row, so that requests fail at once. PNodes retry
     them for longer (``transfer_timeout_s``)."""
@@ -517,16 +429,12 @@ class Limits:
     """Largest part of a remote table that is read at a time: a column of one row group. Usual ones have 1 to 8 MB."""
     definition_bytes: int = 4 << 20
     """Largest model file."""
-    network_depth: int = 32
-    """Deepest nesting of a model file."""
     network_values: int = 500_000
     """Most values in a model file: 10,000 nodes with eight keys and 20,000 edges fit. Each takes microseconds and 200 bytes to read."""
     network_text: int = 1000
     """Longest string in a model file, ids included, because messages repeat them."""
     network_nodes: int = 10_000
     """Largest number of nodes in a model."""
-    network_slots: int = 1 << 17
-    """Largest total number of output slots, so that a few ``broadcast`` nodes with many outputs cannot fill the memory."""
     network_problems: int = 1000
     """Number of problems after which the validation of a model file stops. A hostile file could have millions."""
     forward_input_bytes: int = 2 << 20
@@ -554,8 +462,6 @@ class Limits:
     """Number of tasks at a worker: one runs and one waits, so that the worker does not wait for the event loop."""
     contribution_interval_s: float = 2.0
     """Interval of a contributor's periodic reports, at which failed work is also retried."""
-    contributed_ahead: int = 2
-    """Number of microbatches whose examples a contributor prefetches."""
     published_kept: int = 8
     """Number of steps whose weight deltas PNodes keep. A contributor that is further behind gets complete weights."""
     shard_values: int = 1 << 20
@@ -576,31 +482,15 @@ class Limits:
     """Most objects of its weight cache that a PNode offers to others, and most that it asks for at once: 0.5 MB each in a message."""
     piece_bytes: int = 8 << 20
     """Size of the pieces in which PNodes pass the weights of a release on: 7 s at 10 Mbit/s. Each costs the orchestrator two messages."""
-    piece_quick_s: float = 5.0
-    """Time below which a piece shows that its source can upload more at once. Beyond twice as long, it uploads fewer again."""
-    piece_slow_s: float = 60.0
-    """Time for a piece from another PNode beyond which the orchestrator helps with its second copy, and a download's last pieces move."""
     piece_timeout_s: float = 300.0
     """Deadline for a piece, after which it is fetched elsewhere. A source with two uploads needs 450 kbit/s to meet it."""
-    piece_source_avoided_s: float = 600.0
-    """Time for which a PNode is not sent to a source again from which a piece has failed."""
-    exchange_attempts: int = 3
-    """Failed sends of a shard after which another reducer is chosen, and number of such reducers after which the sender is at fault."""
     summing_patience_s: float = 60.0
     """Deadline for a contributor to answer, or to write or reduce a sum, which takes seconds. Then it is dropped as a straggler."""
-    exchange_least_bytes_per_s: float = 125_000.0
-    """Speed by which the size of a transfer extends a contributor's deadline: 1 Mbit/s."""
-    hand_out_s_per_pnode: float = 0.0005
-    """Time between two assignments of microbatches, per contributor, with more than ``reducer_fan_in``: each scans them all."""
     group_members: int = 15
     """Most machines of a group, beside its leader. All activations and shards pass through the leader."""
-    member_patience_s: float = 10.0
-    """Time after which a group machine or leader that answers no ping or connection counts as lost. A busy machine pauses for less."""
     updater_patience_s: float = 30.0
     """Lag of one updater behind the other, plus twice the step's duration so far, after which the session continues without it. This is
     much more than a busy machine pauses."""
-    updater_least_bytes_per_s: float = 1.25e6
-    """Speed by which the size of states or of a sum extends an updater's deadline: 10 Mbit/s, a home uplink."""
     pairing_share: float = 0.05
     """Largest pause of a session to get a second updater, as a share of its remaining time, and of the time until the next such pause."""
     acquire_every: int = 1000
@@ -608,30 +498,18 @@ class Limits:
     fast because every ``Acquire`` and placement contains the complete state."""
     peer_snapshot_least_s: float = 1.0
     """Shortest time between two peer snapshots. Replaying a second of steps costs less than noticing a failure."""
-    peer_snapshot_cost_s: float = 0.02
-    """Smallest assumed cost of a peer snapshot, because its copies and writes take time that is not measured."""
     peer_snapshot_cost_factor: float = 20.0
     """Longest time between two peer snapshots, as a multiple of the cost of one. They thus keep links and disks busy for a twentieth of the
     time, and for more only if PNodes are lost every few minutes."""
     peer_snapshot_urgent_factor: float = 4.0
     """Replaces ``peer_snapshot_cost_factor`` if hosts receive more than they could keep for auditors until the next peer snapshot: links
     and disks are then busy with snapshots for at most a fifth of the time."""
-    snapshot_store_uploads: int = 128
-    """Most concurrent uploads without a grant to a PNode, each with an open file and up to ``upload_window_bytes`` of memory. A home
-    connection receives faster than many others send, and ``interrupted_most`` of the uploads may wait for their senders."""
-    draws_kept: int = 10_000
-    """Audit draws (random choices of whom to audit) and verdicts that the store keeps per orchestrator start: a few days, 2 KB each."""
     draw_look_s: float = 1.0
     """How often an orchestrator polls the store for other orchestrators' receipts, to pick at random whom to audit: one small read."""
-    draw_patience_s: float = 3.0
-    """How long a session's owner waits for the other orchestrators' random choices of whom to audit. Audits come later anyway."""
     receipt_patience_s: float = 30.0
     """Time after a step is stored from which a host's missing receipts count as withheld. Hosts send them with the updates."""
     audit_silence_s: float = 300.0
     """Least silence after which an auditor is replaced: the tensors of a microbatch take a minute on a slow connection."""
-    audit_slowness: float = 10.0
-    """Multiple of the session's own time that an audit may take, plus ``audit_silence_s`` to begin. Home connections upload up to ten times
-    more slowly than they download, and an auditor only computes while it has nothing else to do."""
     auditor_rest_s: float = 3600.0
     """Time for which an auditor that timed out does not audit the same PNode again. One that stalls on purpose can do so twice an hour."""
     auditor_patience_s: float = 300.0
@@ -646,8 +524,6 @@ class Limits:
     """Disk space per session for the received tensors that a PNode keeps until no audit can need them: an hour at 10 Mbit/s."""
     retained_s: float = 86400.0
     """How long a PNode keeps the tensors that audits may still need after their session has left it. Audits take hours at most."""
-    retaining_bytes: int = 256 << 20
-    """Most bytes of tensors for auditors that wait in memory for the disk. More are dropped, and those steps cannot be audited."""
     peer_snapshot_patience_s: float = 300.0
     """Deadline for a peer snapshot after its step, plus the time of its bytes at ``upload_least_bytes_per_s``. It equals ``transfer_timeout_s``."""
     move_patience_s: float = 15.0
@@ -659,8 +535,6 @@ class Limits:
     session thus ends within a minute."""
     peer_snapshot_retry_s: float = 10.0
     """Least backoff after a failed peer snapshot (full disk, lost PNode); else ``peer_snapshot_cost_factor`` times its duration."""
-    loss_prior_s: float = 600.0
-    """Assumed time between failures of PNodes before the first one is observed. Volunteers' machines come and go."""
     commit_least_s: float = 30.0
     """Shortest time between checkpoints that the recipe does not ask for. Peer snapshots already make most failures cheap."""
     fallback_prior_s: float = 3600.0
@@ -682,14 +556,8 @@ class Limits:
     steps in total. So a short session is audited completely."""
     idle_audit_wait_share: float = 0.05
     """Share of its time for which a data-parallel session waits for idle audits, beyond ``idle_audit_wait_s``."""
-    audits_suspected: int = 3
-    """Audits that a suspected PNode must pass before it is only sampled again: one of them may be of steps from before the suspicion."""
-    withheld_most: int = 3
-    """Consecutive audits without the data of a PNode after which it is quarantined. A link may break during one."""
     quarantine_first_s: float = 3600.0
     """First quarantine of a PNode that gave wrong results: enough for its volunteer to test the machine. Each further one doubles."""
-    quarantine_most_s: float = 90 * 86400.0
-    """Longest quarantine of a PNode."""
     ledger_interval_s: float = 30.0
     """How often an orchestrator appends finished work and its audit results to the ledger. Every orchestrator reads each entry."""
     ledger_state_every: int = 100

@@ -48,6 +48,9 @@ if TYPE_CHECKING:
 
 TOKENIZER = "bpe:4096"
 """The default tokenizer for new text: byte-level BPE with 4,096 tokens."""
+_PNODE_PATIENCE_S = 60.0
+"""Time for which a client that creates a session waits for the first PNode, whose speed measurement takes up to a
+minute."""
 
 
 class AsyncClient(PeopleRequests):
@@ -312,14 +315,14 @@ class AsyncClient(PeopleRequests):
         self, create: Callable[[], Awaitable[AsyncRun]], notify: Callable[[str], None]
     ) -> AsyncRun:
         """Create a session. If no PNode is connected yet, wait for one."""
-        clock, patience_s = asyncio.get_running_loop().time, self.limits.pnode_patience_s
-        begun, remark = clock(), f"waiting for a PNode, for up to {patience_s:g} s: none is connected"
+        clock = asyncio.get_running_loop().time
+        begun, remark = clock(), f"waiting for a PNode, for up to {_PNODE_PATIENCE_S:g} s: none is connected"
         connected = False
         while True:
             try:
                 return await create()
             except NoCapacity:
-                if connected or clock() - begun >= patience_s:
+                if connected or clock() - begun >= _PNODE_PATIENCE_S:
                     raise
             connected = (await self.status()).nodes > 0  # One may have come since the refusal.
             if not connected:

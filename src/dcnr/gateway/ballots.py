@@ -60,6 +60,9 @@ SAMPLING = m.Sampling(temperature=0.7, top_p=0.95)
 """The sampling settings of both answers. With greedy decoding, a voter could get one of them again by asking ``current``."""
 _PAIRS_KEPT = 8
 """Pairs of answers on which a person can still cast a ballot, or repeat one whose reply was lost."""
+_BALLOT_REASONING_TOKENS = 2048
+"""Further tokens for the hidden reasoning before an answer in a ballot. A voter waits for them, some minutes at
+most."""
 
 
 class _AnswerText:
@@ -239,9 +242,7 @@ def routes() -> list[Route]:
         with gateway.places.leaving(waiter):
             gateway.places.enter(waiter, models[1].serving.name)
             async with drawing[caller.person], people_of(request).slot(caller, waiter, models[1], len(models)):
-                answers = await answer_pair(
-                    models, prompts, limits.ballot_tokens, limits.ballot_reasoning_tokens, waiter
-                )
+                answers = await answer_pair(models, prompts, limits.ballot_tokens, _BALLOT_REASONING_TOKENS, waiter)
         receipt, side, own = secrets.token_hex(16), secrets.choice(SIDES), pairs.setdefault(caller.person, {})
         own[receipt] = m.CastBallot(
             key="", vote=prepared.vote, receipt=receipt, question=prepared.question, pick="", candidate=side

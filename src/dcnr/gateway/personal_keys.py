@@ -27,6 +27,8 @@ _SIBLINGS_AGE_S = 10.0
 """Age from which the list of the community's gateways is fetched again. Requests without a key can cause that."""
 _SIBLINGS_PATIENCE_S = 1.0
 """Time for which a page waits for that list. Without an orchestrator, it gets the last one."""
+_MAX_PERSON_WEIGHT = 4.0
+"""Share of the queue for the person with the most validated work, relative to that of a person without any."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,7 +38,7 @@ class Caller:
     person: str
     key: str = field(repr=False)
     weight: float = 1.0
-    """The person's share of the queue: 1 without validated work, and ``person_weight_most`` with the most."""
+    """The person's share of the queue: 1 without validated work, and ``_MAX_PERSON_WEIGHT`` with the most."""
     unconfirmed: bool = False
     organizer: bool = False
     audience: Audience = Audience.TRUSTED
@@ -95,7 +97,7 @@ class PersonalKeys:
             return None
         share = info.flops / self._most_flops if self._most_flops else 0.0
         # The square root gives a small machine a noticeable advantage, too.
-        weight = 1 + (limits.person_weight_most - 1) * math.sqrt(share)
+        weight = 1 + (_MAX_PERSON_WEIGHT - 1) * math.sqrt(share)
         return Caller(
             person=info.person,
             key=key,

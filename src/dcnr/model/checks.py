@@ -34,6 +34,8 @@ from dcnr.model.types import OPTIMIZER_KEYS, cut, find_type, normalise_config
 
 MORE = "and more: fix these first"
 """Final message once the limit of ``network_problems`` reported problems is reached."""
+_MAX_OUTPUT_SLOTS = 1 << 17
+"""Largest total number of output slots, so that a few ``broadcast`` nodes with many outputs cannot fill the memory."""
 
 
 class Validator:
@@ -166,9 +168,9 @@ class Validator:
             self.nodes.append(replace(node, type=kind.name, config=normalised.config))
             if not normalised.problems:
                 slots += kind.outputs(normalised.settings)
-        if slots > LIMITS.network_slots:
+        if slots > _MAX_OUTPUT_SLOTS:
             raise InvalidNetwork(
-                [*self.problems, f"nodes: found {slots} output slots in all, expected at most {LIMITS.network_slots}"]
+                [*self.problems, f"nodes: found {slots} output slots in all, expected at most {_MAX_OUTPUT_SLOTS}"]
             )
 
     def _check_edges(self) -> None:

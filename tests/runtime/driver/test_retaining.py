@@ -8,7 +8,6 @@ from typing import Any
 
 import numpy as np
 
-from dcnr.base.limits import LIMITS
 from dcnr.ids import SessionId, Sha256
 from dcnr.protocol.machine import Retain, TensorRef
 from dcnr.runtime.driver.retaining import Retainer
@@ -38,7 +37,7 @@ def test_tensors_whose_steps_are_settled_soon_are_never_written(tmp_path: Path) 
 
     async def work() -> None:
         table = CountedTable(NumpyBackend())
-        retainer = Retainer(home, table, LIMITS)  # type: ignore[arg-type]
+        retainer = Retainer(home, table)  # type: ignore[arg-type]
         for step in (1, 2, 3):
             handle = table.put(np.full(4, step, dtype=np.float32))
             tensor = TensorRef(handle=handle, shape=(4,), dtype="float32", digest=str(step) * 64)

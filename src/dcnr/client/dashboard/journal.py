@@ -19,6 +19,11 @@ INCIDENTS = 5
 TEXT_CHARACTERS = 600
 _UNLISTED_KINDS = frozenset({e.StepDone.kind, e.VNodeMoved.kind})
 """Kinds of events that are too frequent for the dashboard's event list. Its loss curve and failure reports show them."""
+_MAX_EVENTS = 400
+"""Most events on a dashboard, of which at most half are details."""
+_SAME_EVENT_S = 5.0
+"""Window in which the dashboard merges equal events of two orchestrators: a PNode registers at all of them at about one
+time."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -55,16 +60,19 @@ class Journal:
     """Collects the dashboard's recent events, and its reports of lost PNodes (incidents), from event streams, without duplicates."""
 
     def __init__(self, limits: Limits) -> None:
-        most, self._limits = limits.dashboard_events, limits
+        self._limits = limits
         self._recent: OrderedDict[tuple[int, int], tuple[str, int, float]] = OrderedDict()
         """Source, sequence number and time of recent events, by content hash and time bucket, for deduplication."""
         self._numbers = count(1)
         self._new: tuple[deque[tuple[int, EventRecord, str, str]], ...] = (
-            deque(maxlen=most // 2),
-            deque(maxlen=most // 2),
+            deque(maxlen=_MAX_EVENTS // 2),
+            deque(maxlen=_MAX_EVENTS // 2),
         )
         """Events that are not yet rows of the dashboard, which need PNode names: one queue for level ``detail``, one for the rest."""
-        self._rows: tuple[deque[tuple[str, dict[str, Any]]], ...] = deque(maxlen=most // 2), deque(maxlen=most // 2)
+        self._rows: tuple[deque[tuple[str, dict[str, Any]]], ...] = (
+            deque(maxlen=_MAX_EVENTS // 2),
+            deque(maxlen=_MAX_EVENTS // 2),
+        )
         self._incidents: deque[_Incident] = deque(maxlen=INCIDENTS)
 
     def take(self, record: EventRecord, event: e.SessionEvent, source: str) -> str:
@@ -97,13 +105,12 @@ class Journal:
 
     def _is_repeated(self, record: EventRecord, source: str) -> bool:
         """Whether this event was taken before: from another stream, or as another orchestrator's report of the same thing."""
-        within_s = self._limits.dashboard_same_event_s
-        content, period = hash((record.kind, record.session, record.data)), int(record.unix_s // within_s)
+        content, period = hash((record.kind, record.session, record.data)), int(record.unix_s // _SAME_EVENT_S)
         for near in (period - 1, period, period + 1):
             by, sequence, unix_s = self._recent.get((content, near), (source, -1, 0.0))
             if by == source and record.sequence <= sequence and record.unix_s <= unix_s:
                 return True
-            if by != source and abs(record.unix_s - unix_s) <= within_s:
+            if by != source and abs(record.unix_s - unix_s) <= _SAME_EVENT_S:
                 return True
         self._recent[content, period] = source, record.sequence, record.unix_s
         if len(self._recent) > self._limits.event_log_entries:

@@ -22,13 +22,16 @@ _UNLISTED = ("recipe", "base_id", "base_name", "base_hub", "base_revision", "exa
 """Parts of a release's origin that only the page of its provenance shows."""
 PRESENT = ("working", "waiting", "silent")
 """States in which a PNode counts toward the dashboard's totals of machines, threads and memory."""
+_MAX_POINTS = 240
+"""Most points of a loss curve on the dashboard: one for every three pixels. A longer curve is averaged down."""
+_MAX_SESSIONS = 8
+"""Most ended sessions on the dashboard, the newest ones: more curves cannot be told apart."""
 
 
 class DashboardState:
     """Builds the dashboard's JSON state from the replies and events that it is given. It does no I/O."""
 
     def __init__(self, limits: Limits) -> None:
-        self._limits = limits
         self.runs: dict[str, WatchedRun] = {}
         self.releases: Sequence[ReleaseInfo] = ()
         self.credits: dict[str, m.Credit] = {}
@@ -41,8 +44,8 @@ class DashboardState:
         """Updates the shown sessions from the list of all sessions, which has the newest one last."""
         runs: dict[str, WatchedRun] = {}
         for age, info in enumerate(reversed(infos)):
-            if age < self._limits.dashboard_sessions or info.state not in ENDED_STATES:
-                runs[info.session] = self.runs.get(info.session) or WatchedRun(info, self._limits.dashboard_points)
+            if age < _MAX_SESSIONS or info.state not in ENDED_STATES:
+                runs[info.session] = self.runs.get(info.session) or WatchedRun(info, _MAX_POINTS)
                 runs[info.session].info = info
         self.runs = runs
 

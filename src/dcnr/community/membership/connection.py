@@ -15,6 +15,18 @@ from dcnr.base.limits import Limits
 from dcnr.community.membership.liveness import Colour, Pulse
 from dcnr.protocol.machine import Instant
 
+_MIN_CHUNK_BYTES = 8 << 10
+"""Least payload of one chunk: 0.07 s at 1 Mbit/s, and its frame adds less than 1 %."""
+_CONNECTION_WAITED_S = 0.02
+"""Delay beyond a round trip (and half of one at least) from which a chunk counts as queued. Processes add
+milliseconds."""
+_CONNECTION_WAITED_CHUNKS = 8
+"""Surplus of queued chunks at which a connection counts as saturated. A single pause of a process delays one
+acknowledgment."""
+_DOWNLOAD_AHEAD_BYTES = 5 << 20
+"""Written bytes of a download that may still be buffered, and so do not show the speed. gRPC allows 4 MiB
+(measured)."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Unacked:
@@ -97,7 +109,7 @@ class ConnectionState:
     @property
     def piece_bytes(self) -> int:
         """Size of the chunks in which large messages are sent: small relative to the send window, so that urgent ones do not wait long."""
-        return min(max(self.window_bytes // 8, self._limits.chunk_least_bytes), self._limits.chunk_bytes)
+        return min(max(self.window_bytes // 8, _MIN_CHUNK_BYTES), self._limits.chunk_bytes)
 
     def has_room(self) -> bool:
         """Whether the window has room for another piece. If not, an acknowledgment makes room."""
@@ -149,9 +161,9 @@ class ConnectionState:
             # because acknowledgments also wait behind the peer's own data.
             self.bytes_per_s += (rate - self.bytes_per_s) / 8
         # A busy CPU delays acknowledgments too, but then the rate is far below the best one.
-        late = took_s - self.round_trip_s >= max(self._limits.connection_waited_s, self.round_trip_s / 2)
+        late = took_s - self.round_trip_s >= max(_CONNECTION_WAITED_S, self.round_trip_s / 2)
         self._waited = max(0, self._waited + (1 if late and 3 * rate >= self.bytes_per_s else -1))
-        self.saturated |= self._waited >= self._limits.connection_waited_chunks
+        self.saturated |= self._waited >= _CONNECTION_WAITED_CHUNKS
         window = self.bytes_per_s * (self.round_trip_s + self._limits.connection_queue_s)
         least, most = self._limits.connection_window_least_bytes, self._limits.connection_window_most_bytes
         self.window_bytes = int(min(max(window, least), most))
@@ -161,7 +173,7 @@ class PieceSizer:
     """Chooses the message sizes of a download without acknowledgments.
 
     A reader only notices complete messages, so on a slow connection they must be small. On a fast one large ones cost less. The speed is
-    known within limits: of the bytes that were written, at most ``download_ahead_bytes`` have not arrived.
+    known within limits: of the bytes that were written, at most ``_DOWNLOAD_AHEAD_BYTES`` have not arrived.
     """
 
     def __init__(self, limits: Limits, now: Instant) -> None:
@@ -173,7 +185,7 @@ class PieceSizer:
     def next_bytes(self, now: Instant) -> int:
         """Returns the size of the piece to write now, which the connection carries in an eighth of ``connection_queue_s``."""
         limits = self._limits
-        took_s, ahead = now - self._since, limits.download_ahead_bytes
+        took_s, ahead = now - self._since, _DOWNLOAD_AHEAD_BYTES
         if took_s > 0:
             part = limits.connection_queue_s / 8 / took_s
             self._size = min(max(self._size, (self._written - ahead) * part), (self._written + ahead) * part)

@@ -23,6 +23,10 @@ EXCLUDED_S = 300.0
 PAUSE_ROUNDS, LONG_PAUSE_ROUNDS = 3.0, 8.0
 """Longest dial backoff in gossip rounds, before and after :data:`MANY_ATTEMPTS`. A healed network is linked again within ten rounds."""
 MANY_ATTEMPTS = 50
+_GOSSIP_MESSAGES_PER_S = 20.0
+"""Rate limit for the gossip messages and records from one peer. Two are usual; a record takes 0.1 ms to verify."""
+_GOSSIP_BURST = 400.0
+"""Burst size for the gossip of one peer, as after a long silence. A peer that exceeds it loses its link."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -74,7 +78,7 @@ class Contacts(dict[PeerId, Contact]):
 
     def up(self, now: Instant, event: LinkUp, known: ViewEntry | None) -> Contact | None:
         """Add the peer of a new link. Returns ``None``, and closes the link, if the peer is banned for flooding."""
-        peer, limits = event.peer, self.limits
+        peer = event.peer
         if self._excluded.get(peer, now) > now:
             self.out.append(Close(peer=peer, reason=FLOODS))
             return None
@@ -84,7 +88,7 @@ class Contacts(dict[PeerId, Contact]):
             since=now,
             heard_at=now,
             known=known,
-            allowance=TokenBucket(limits.gossip_messages_per_s, limits.gossip_burst, now),
+            allowance=TokenBucket(_GOSSIP_MESSAGES_PER_S, _GOSSIP_BURST, now),
         )
         if contact.orchestrates:
             self.orchestrators[peer] = contact

@@ -67,6 +67,11 @@ INVALID_COST = 40.0
 """Rate limit tokens that an invalid message costs its sender; a valid one costs one."""
 SURPLUS = "it has links to enough others"
 """Reason with which a PNode closes a surplus link, so that the other end does not suspect a failure."""
+_MIN_NEIGHBOURS = 4
+"""Number of other PNodes to which a PNode keeps links, so that they notice its failure, and it finds the community when
+all orchestrators have gone. A network in which everybody has four random neighbors is practically never partitioned."""
+_MAX_MEMBERS = 20_000
+"""Most peers in an orchestrator's view of the community. Each needs about 2 KB of memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,7 +111,7 @@ class Gossip:
         self.view = view = View(
             me=self.me,
             community=community,
-            most=limits.members_most if self.orchestrates else limits.view_peers,
+            most=_MAX_MEMBERS if self.orchestrates else limits.view_peers,
             limits=limits,
         )
         self._record = record
@@ -256,7 +261,7 @@ class Gossip:
                     if useful and tried < HELPERS:
                         tried += contacts.dial(now, candidate)
         neighbours = len(contacts) - len(contacts.orchestrators) - self._probing.silent()
-        if not self.orchestrates and contacts and neighbours < self._limits.neighbours_least:
+        if not self.orchestrates and contacts and neighbours < _MIN_NEIGHBOURS:
             # Every second one is close to this peer, which makes searches end where they should.
             target = place_of(self.me) if neighbours % 2 else self._rng.word() << 64 | self._rng.word()
             for known in self.view.closest(target, 1, lambda k: self._is_free(now, k)):
@@ -274,7 +279,7 @@ class Gossip:
         neighbours = self._contacts.pnodes()
         old_s = SWEEP_ROUNDS * self._limits.gossip_interval_s
         idle = [p for p in neighbours if now - self._contacts[p].since > old_s and not self._in_use(p)]
-        for peer in self._rng.sample(idle, max(0, len(neighbours) - 2 * self._limits.neighbours_least)):
+        for peer in self._rng.sample(idle, max(0, len(neighbours) - 2 * _MIN_NEIGHBOURS)):
             self._contacts.close(peer, SURPLUS)
 
     # --- messages -------------------------------------------------------------------------------------------

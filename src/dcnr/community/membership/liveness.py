@@ -8,6 +8,10 @@ from enum import StrEnum
 from dcnr.base.limits import Limits
 from dcnr.protocol.machine import Instant
 
+_SILENCE_FACTOR = 2.0
+"""Multiple of a peer's longest recent silence that is tolerated beyond ``red_after_s``: heartbeats wait behind other
+bytes."""
+
 
 class Colour(StrEnum):
     GREEN = "green"
@@ -35,7 +39,7 @@ class Pulse:
 
     def _patience_s(self, limits: Limits) -> float:
         """Returns the adaptive timeout: how long the peer may be silent."""
-        return min(max(limits.red_after_s, limits.silence_factor * self.usual_s), limits.red_most_s)
+        return min(max(limits.red_after_s, _SILENCE_FACTOR * self.usual_s), limits.red_most_s)
 
     def colour(self, now: Instant, limits: Limits) -> Colour:
         """Returns a peer's liveness: green, yellow (late, or link down) or red (lost: silent for too long, or its link stayed closed)."""

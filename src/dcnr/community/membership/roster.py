@@ -16,6 +16,14 @@ from dcnr.model.model import Model
 from dcnr.protocol import messages as m
 from dcnr.protocol.machine import Instant
 
+_PROBATION_FIRST_S = 60.0
+"""Probation of a PNode that was lost twice, in which it only gets VNodes as a last resort. Every further loss doubles
+it."""
+_CONNECTION_CHANGE_FACTOR = 1.5
+"""Least factor by which a measured speed must change before placement uses it, so that noise moves no session."""
+_NEAR_ROUND_TRIP_S = 0.003
+"""Round trip below which a PNode counts as being in the orchestrator's LAN. Home connections have 5 ms and more."""
+
 
 @dataclass(slots=True, kw_only=True)
 class Node:
@@ -240,7 +248,7 @@ class Roster(dict[PeerId, Node]):
         self._lost_at[peer] = recent
         if len(recent) < 2:
             return False
-        lasts_s = min(limits.probation_first_s * 2.0 ** (len(recent) - 2), limits.probation_most_s)
+        lasts_s = min(_PROBATION_FIRST_S * 2.0 ** (len(recent) - 2), limits.probation_most_s)
         return self._now() - recent[-1] < lasts_s
 
     def distrust(self, peer: PeerId, for_s: float) -> None:
@@ -322,7 +330,7 @@ class Roster(dict[PeerId, Node]):
         far = [link for link in links if 1 <= link.bytes_per_s < 1e15 and self._leaves_machine(node, link.peer)]
         before = node.sent_bytes_per_s, node.saturated
         fastest = max((link.bytes_per_s for link in far), default=0.0)
-        if fastest > self._limits.connection_change_factor * node.sent_bytes_per_s:
+        if fastest > _CONNECTION_CHANGE_FACTOR * node.sent_bytes_per_s:
             node.sent_bytes_per_s = float(f"{fastest:.2g}")
         node.saturated |= any(link.saturated for link in far)
         if node.saturated and before != (node.sent_bytes_per_s, True):
@@ -340,7 +348,7 @@ class Roster(dict[PeerId, Node]):
         if self._usual_bytes_per_s and self._leaves_machine(node, PeerId("")):
             if node.saturated:
                 speed = UploadSpeed(bytes_per_s=node.sent_bytes_per_s, source="measured")
-            elif not node.sent_bytes_per_s and not 0 < node.latency_s < self._limits.near_round_trip_s:
+            elif not node.sent_bytes_per_s and not 0 < node.latency_s < _NEAR_ROUND_TRIP_S:
                 # Otherwise a session on slow uplinks would try every PNode that has not been measured.
                 speed = UploadSpeed(bytes_per_s=self._usual_bytes_per_s, source="assumed")
         limit = node.capabilities.upload_limit_bytes_per_s

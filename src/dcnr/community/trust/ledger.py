@@ -39,6 +39,13 @@ SETTLED_ENTRIES = 1000
 """Number of ledger entries for which reported steps are kept to detect duplicates. Two owners report within minutes of each other."""
 UNIX_S_MOST = 2**37
 """Largest accepted Unix time, in the year 6325."""
+_AUDITS_SUSPECTED = 3
+"""Audits that a suspected PNode must pass before it is only sampled again: one of them may be of steps from before the
+suspicion."""
+_MAX_WITHHELD = 3
+"""Consecutive audits without the data of a PNode after which it is quarantined. A link may break during one."""
+_MAX_QUARANTINE_S = 90 * 86400.0
+"""Longest quarantine of a PNode."""
 
 
 def check_command(evidence: str) -> str:
@@ -246,7 +253,7 @@ class Ledger:
 
     def suspect(self, peer: PeerId) -> None:
         """Audits all work of a PNode until it has passed several audits. The suspicion is local and not written to the ledger."""
-        self._suspected[peer] = self._limits.audits_suspected
+        self._suspected[peer] = _AUDITS_SUSPECTED
 
     def quarantined(self, peer: PeerId, unix_s: float) -> str:
         """Returns the reason why a PNode is in quarantine at this time, or '' if it is not."""
@@ -338,7 +345,7 @@ class Ledger:
             return replace(record, passed=record.passed + 1, withheld=0)
         withheld = record.withheld + 1 if work.result == WITHHELD else 0
         record = replace(record, passed=0, withheld=withheld)
-        if 0 < withheld < self._limits.withheld_most or unix_s < record.until_unix_s:
+        if 0 < withheld < _MAX_WITHHELD or unix_s < record.until_unix_s:
             return record  # What is found during a quarantine was computed before it.
         limits = self._limits
         failure = AuditFailure(
@@ -349,7 +356,7 @@ class Ledger:
             withheld=work.result == WITHHELD,
             evidence=work.evidence,
         )
-        period_s = min(limits.quarantine_first_s * 2.0 ** len(record.failures), limits.quarantine_most_s)
+        period_s = min(limits.quarantine_first_s * 2.0 ** len(record.failures), _MAX_QUARANTINE_S)
         return replace(
             record,
             withheld=0,

@@ -10,6 +10,9 @@ from typing import Any
 from dcnr.base.limits import LIMITS
 from dcnr.errors import UsageError
 
+_MAX_JSON_DEPTH = 64
+"""Deepest nesting of a request body. JSON schemas need about 20 levels, and Python's recursion ends near 1,000."""
+
 
 class Fields:
     """The fields of a JSON object. Methods raise :class:`UsageError` for an invalid value, with the field's name as ``argument``."""
@@ -114,21 +117,21 @@ _SHOWN_CHARACTERS = 60
 
 def parsed_json(text: str | bytes) -> Any:
     """Parses JSON of limited depth. Raises ``ValueError`` with a message that follows the word "is"."""
-    too_deep = f"nested more than {LIMITS.http_json_depth} levels deep"
+    too_deep = f"nested more than {_MAX_JSON_DEPTH} levels deep"
     try:
         value = json.loads(text)
     except ValueError as error:
         raise ValueError(f"not JSON: {error}") from error
     except RecursionError as error:
         raise ValueError(too_deep) from error
-    if _deeper(value, LIMITS.http_json_depth):
+    if _deeper(value, _MAX_JSON_DEPTH):
         raise ValueError(f"{too_deep}, in {_deepest(value).lstrip('.')}...")
     return value
 
 
 def _deepest(value: Any, shown: int = 5) -> str:
     """The first ``shown`` keys on the way to a place that is nested too deeply."""
-    left = LIMITS.http_json_depth - 6 + shown
+    left = _MAX_JSON_DEPTH - 6 + shown
     members = value.items() if isinstance(value, dict) else enumerate(value)
     key, inner = next((key, inner) for key, inner in members if type(inner) in (dict, list) and _deeper(inner, left))
     step = f"[{key}]" if isinstance(key, int) else f".{ascii(key[:40])[1:-1]}"

@@ -71,7 +71,7 @@ async def read_chat_input(
     if name == "input" and (instructions := fields.text("instructions")):
         messages.insert(0, {"role": "system", "content": instructions})
     variables = _read_variables(fields, model.chat_template)
-    if (tools := template_tools(fields, limits)) and reads_tools(model.chat_template):
+    if (tools := template_tools(fields)) and reads_tools(model.chat_template):
         variables["tools"] = tools
     if not any_length:
         texts = (one["content"] + str(one.get("tool_calls", "")) for one in messages)

@@ -31,6 +31,8 @@ _ENDING_FIELDS = (
     "continue_final_message",
 )
 """The fields that change where a message begins or ends. A constrained one is only valid as a whole."""
+_MAX_STOP_CHARACTERS = 500
+"""Length of the longest of a request's ``http_stop_texts`` stop strings. They are searched for after each token."""
 
 
 async def read_completions(
@@ -135,9 +137,9 @@ def _read_stop(fields: Fields, limits: Limits) -> tuple[str, ...]:
     texts = [given] if isinstance(given, str) else given or []
     if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
         raise fields.wrong("stop", "a text or a list of texts")
-    if len(texts) > limits.http_stop_texts or any(len(text) > limits.http_stop_characters for text in texts):
+    if len(texts) > limits.http_stop_texts or any(len(text) > _MAX_STOP_CHARACTERS for text in texts):
         raise fields.refused(
-            "stop", f"at most {limits.http_stop_texts} texts of {limits.http_stop_characters} characters are possible"
+            "stop", f"at most {limits.http_stop_texts} texts of {_MAX_STOP_CHARACTERS} characters are possible"
         )
     return tuple(text for text in texts if text)
 

@@ -93,8 +93,8 @@ def _read_structure(
     schemas = _read_format(response_format, limits)
     content = next(iter(schemas.values()), None)
     output = OutputFormat(reasoning=native.reasoning, schema=content)
-    offered = read_tools(fields, limits)
-    mode, chosen = read_choice(fields, offered, limits)
+    offered = read_tools(fields)
+    mode, chosen = read_choice(fields, offered)
     if chosen:
         tools, strict_bytes = dict.fromkeys(chosen, _OBJECT), 0
         for name, tool in chosen.items():

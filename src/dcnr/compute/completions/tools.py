@@ -15,7 +15,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from dcnr.base.limits import Limits
 from dcnr.compute.completions.fields import Fields, parsed_json
 from dcnr.compute.inference.chat.tools import NAME, template_call, template_tool
 
@@ -23,6 +22,8 @@ _BUILT_IN = ("apply_patch", "computer", "computer_use_preview", "local_shell", "
 """The types of OpenAI's tools that a client executes. The server would have to execute those of other unsupported types."""
 _NAME_CHARACTERS = 128
 """Length of the longest tool name that ``NAME`` matches."""
+_MAX_TOOLS = 128
+"""Most tools in one request to a gateway: as many as OpenAI allows."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,14 +62,14 @@ def _qualified(namespace: str, name: str) -> str:
     return f"{namespace}.{name}" if namespace else name
 
 
-def read_tools(fields: Fields, limits: Limits) -> dict[str, Tool]:
+def read_tools(fields: Fields) -> dict[str, Tool]:
     """Parses the list ``tools``. Returns them by the names under which the model knows them."""
     tools: dict[str, Tool] = {}
-    for entry in fields.objects("tools", limits.http_tools):
+    for entry in fields.objects("tools", _MAX_TOOLS):
         if entry.get("type") == "tool_search" and entry.get("execution") != "client":
             continue  # The model is shown all tools, so there is nothing to search for.
         if entry.get("type") == "namespace":
-            namespace, members = entry, entry.objects("tools", limits.http_tools)
+            namespace, members = entry, entry.objects("tools", _MAX_TOOLS)
         else:
             namespace, members = Fields({}), [entry]
         for member in members:
@@ -83,8 +84,8 @@ def read_tools(fields: Fields, limits: Limits) -> dict[str, Tool]:
             if name in tools:
                 raise details.refused("name", f"two tools are named {name!r}")
             tools[name] = tool
-    if len(tools) > limits.http_tools:
-        raise fields.refused("tools", f"at most {limits.http_tools} tools are possible, found {len(tools)}")
+    if len(tools) > _MAX_TOOLS:
+        raise fields.refused("tools", f"at most {_MAX_TOOLS} tools are possible, found {len(tools)}")
     return tools
 
 
@@ -123,13 +124,13 @@ def _read_tool(details: Fields, namespace: Fields, *, custom: bool) -> Tool:
     )
 
 
-def template_tools(fields: Fields, limits: Limits) -> list[dict[str, Any]]:
+def template_tools(fields: Fields) -> list[dict[str, Any]]:
     """The tools that the model is shown. With ``tool_choice: "none"`` there are none, so that it does not try to call one."""
-    tools = [template_tool(name, one.description, one.parameters) for name, one in read_tools(fields, limits).items()]
+    tools = [template_tool(name, one.description, one.parameters) for name, one in read_tools(fields).items()]
     return [] if fields.get("tool_choice") == "none" else tools
 
 
-def read_choice(fields: Fields, tools: dict[str, Tool], limits: Limits) -> tuple[str, dict[str, Tool]]:
+def read_choice(fields: Fields, tools: dict[str, Tool]) -> tuple[str, dict[str, Tool]]:
     """Parses ``tool_choice``. Returns ``auto``, ``required`` or ``named``, and the tools that may be called."""
     given = fields.get("tool_choice") or "auto"
     if given in ("auto", "none") or (given == "required" and tools):
@@ -142,7 +143,7 @@ def read_choice(fields: Fields, tools: dict[str, Tool], limits: Limits) -> tuple
     if choice.get("type") != "allowed_tools":
         return "named", _chosen(choice, tools)
     details = details_of(choice, "allowed_tools")
-    mode, references = details.choice("mode", ("auto", "required")), details.objects("tools", limits.http_tools)
+    mode, references = details.choice("mode", ("auto", "required")), details.objects("tools", _MAX_TOOLS)
     if not references and mode == "required":
         raise details.wrong("tools", "at least one tool")
     return mode, {name: tool for reference in references for name, tool in _chosen(reference, tools).items()}

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from dcnr.base.limits import LIMITS
 from dcnr.compute.inference.model_runner import Batch
 from dcnr.compute.kernels.binding import NDArray
 from dcnr.compute.llama_cpp.comparison import Observed, Trace
@@ -13,6 +12,9 @@ from dcnr.compute.llama_cpp.comparison import Observed, Trace
 _PROMPT_TOKENS_MOST: Final = 2048
 _LEAST_STEPS, _MOST_STEPS = 5, 15
 """Numbers of a response's first steps that are compared. A shorter response is not, because the median of its errors says too little."""
+_GPU_COMPARISON_S = 1800.0
+"""Least interval at which a response of a GPU is compared with the CPU's logits. That takes one core up to two
+minutes."""
 
 
 class SpotCheck:
@@ -53,5 +55,5 @@ class SpotCheck:
         """Returns a complete record with the number of its replica, once."""
         if self._trace is None or self._request is not None:
             return None
-        trace, self._trace, self._due_at = self._trace, None, self._offered_at + LIMITS.gpu_comparison_s
+        trace, self._trace, self._due_at = self._trace, None, self._offered_at + _GPU_COMPARISON_S
         return trace, self._replica

@@ -43,6 +43,8 @@ _CONTROL = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\
 _NULLS = ("", "~", "null", "Null", "NULL")
 _LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _DUMPER: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+_MAX_DEPTH = 32
+"""Deepest nesting of a model file."""
 
 
 def load_network(source: Path | str) -> Definition:
@@ -228,8 +230,8 @@ class _FileParser:
                 self._place(stack[-1], tree)
             if not isinstance(tree, _Text):
                 stack.append(_OpenCollection(made=tree))
-                if len(stack) > LIMITS.network_depth:
-                    self._report(at, f"found nesting deeper than {LIMITS.network_depth}, expected less")
+                if len(stack) > _MAX_DEPTH:
+                    self._report(at, f"found nesting deeper than {_MAX_DEPTH}, expected less")
                     raise _Fatal
         return root
 

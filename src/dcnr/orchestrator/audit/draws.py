@@ -28,6 +28,12 @@ from dcnr.protocol.session.log import signed_from_json, signed_to_json
 
 _INTERVALS = "community/intervals/"
 _RECEIPTS = "receipts.json"
+_DRAWS_KEPT = 10_000
+"""Audit draws (random choices of whom to audit) and verdicts that the store keeps per orchestrator start: a few days, 2
+KB each."""
+_DRAW_PATIENCE_S = 3.0
+"""How long a session's owner waits for the other orchestrators' random choices of whom to audit. Audits come later
+anyway."""
 
 
 class AuditDraws:
@@ -59,7 +65,7 @@ class AuditDraws:
         own = await self._draw(id)
         if not self._others():
             return (own,)
-        await self._effects.pause(self._effects.limits.draw_patience_s)
+        await self._effects.pause(_DRAW_PATIENCE_S)
         return (own, *await self._drawn_by_others(id))
 
     def over(self, receipts: IntervalReceipts, answers: Iterable[Signed]) -> None:
@@ -99,8 +105,8 @@ class AuditDraws:
             key = self._key(self._count)
             if interval in self._own:
                 self._own[interval] = key
-            if self._count >= effects.limits.draws_kept:
-                old = self._key(self._count - effects.limits.draws_kept)
+            if self._count >= _DRAWS_KEPT:
+                old = self._key(self._count - _DRAWS_KEPT)
                 effects.out.append(StoreDelete(keys=(old, f"{old}.answers")))
             await effects.write(key, self._sealed(draw))
             self._secret, self._count = following, self._count + 1

@@ -14,6 +14,9 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.session.grants import Grant, sender_name
 from dcnr.protocol.session.shards import shard_count, sum_bytes, trained_values
 
+_MIN_EXCHANGE_BYTES_PER_S = 125_000.0
+"""Speed by which the size of a transfer extends a contributor's deadline: 1 Mbit/s."""
+
 
 class Collectives:
     """The transfers of a data-parallel session, and the topology for its weight broadcast. Call :meth:`send` after every change."""
@@ -25,7 +28,7 @@ class Collectives:
         self.values = trained_values(session.model)
         self.shards = shard_count(self.values, session.effects.limits.shard_values)
         effects, recipe = session.effects, session.recipe
-        base_s, speed = effects.limits.summing_patience_s, effects.limits.exchange_least_bytes_per_s
+        base_s, speed = effects.limits.summing_patience_s, _MIN_EXCHANGE_BYTES_PER_S
         # An uplink may carry two sums for each open step, and shards of both deltas and full weights.
         send_s = (
             base_s

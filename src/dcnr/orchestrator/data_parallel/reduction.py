@@ -22,6 +22,10 @@ from dcnr.orchestrator.data_parallel.transfers import LATE, OrderId, TransferOrd
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import Ranges, joined
 
+_EXCHANGE_ATTEMPTS = 3
+"""Failed sends of a shard after which another reducer is chosen, and number of such reducers after which the sender is
+at fault."""
+
 
 class ReducedStep(Protocol):
     """The interface of a data-parallel step to its gradient reduction."""
@@ -366,10 +370,10 @@ class TreeReduction:
             guilty &= shard.at.isdisjoint(self._step.updaters())
         elif not guilty and self._step.is_full(peer):
             self._shun(peer)
-        elif not guilty and failures >= limits.exchange_attempts:
+        elif not guilty and failures >= _EXCHANGE_ATTEMPTS:
             del shard.failures[peer]
             self._blamed[sender] += peer in self._reached or sender not in self._delivered
-            guilty = self._blamed[sender] > limits.exchange_attempts
+            guilty = self._blamed[sender] > _EXCHANGE_ATTEMPTS
             if peer in self._reached:
                 self._dismiss(node)
             else:

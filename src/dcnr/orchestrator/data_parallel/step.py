@@ -33,6 +33,9 @@ from dcnr.protocol.ranges import Ranges, microbatches
 from dcnr.protocol.session.shards import shard_bytes_most, sum_bytes
 
 _Wake = Literal["change", "timer", "end"]
+_HAND_OUT_S_PER_PNODE = 0.0005
+"""Time between two assignments of microbatches, per contributor, with more than ``reducer_fan_in``: each scans them
+all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +148,7 @@ class DataParallelStep:
 
         if (many := count > effects.limits.reducer_fan_in) and not self._timer_set:
             self._timer_set = True
-            effects.after(effects.limits.hand_out_s_per_pnode * count, due)
+            effects.after(_HAND_OUT_S_PER_PNODE * count, due)
         return many
 
     def advance(self) -> None:

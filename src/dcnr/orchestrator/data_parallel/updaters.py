@@ -15,6 +15,9 @@ from dcnr.orchestrator.session.takeover import Adoption, HostProgress, untouched
 from dcnr.protocol import messages as m
 from dcnr.protocol.session.log import PLACING, Kind
 
+_MIN_UPDATER_BYTES_PER_S = 1.25e6
+"""Speed by which the size of states or of a sum extends an updater's deadline: 10 Mbit/s, a home uplink."""
+
 
 class UpdaterFailover:
     """Drops one of two updaters. ``lagging`` returns the one for which the step waits; ``replaced`` is called after one was dropped."""
@@ -134,7 +137,7 @@ class UpdaterFailover:
         if step == session.state.base.step:
             size_bytes = session.peer_snapshots.size_bytes
         patience_s = limits.updater_patience_s + 2 * (effects.now - self._since[0])
-        patience_s += size_bytes / limits.updater_least_bytes_per_s
+        patience_s += size_bytes / _MIN_UPDATER_BYTES_PER_S
 
         def over() -> None:
             if self._awaited is not awaited:

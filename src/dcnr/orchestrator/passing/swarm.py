@@ -35,6 +35,14 @@ _CROWD = 8
 """Concurrent uploads of the origin beyond which their deadlines grow in proportion, because they share its uplink."""
 _COPIES = 2
 """Copies of a piece that the origin sends at most while a PNode can pass it on."""
+_PIECE_QUICK_S = 5.0
+"""Time below which a piece shows that its source can upload more at once. Beyond twice as long, it uploads fewer
+again."""
+_PIECE_SLOW_S = 60.0
+"""Time for a piece from another PNode beyond which the orchestrator helps with its second copy, and a download's last
+pieces move."""
+_PIECE_SOURCE_AVOIDED_S = 600.0
+"""Time for which a PNode is not sent to a source again from which a piece has failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,7 +182,7 @@ class Swarm:
                 if order.source.peer == ORIGIN:
                     order.timeout_s = max(order.timeout_s, crowd * self._limits.piece_timeout_s)
                 elif ending and self._origin_of(member).sent[piece] < _COPIES:
-                    order.timeout_s = self._limits.piece_slow_s
+                    order.timeout_s = _PIECE_SLOW_S
                 if order.overdue or now < order.at + order.timeout_s:
                     continue
                 if isinstance(order.source, _Member):
@@ -257,7 +265,7 @@ class Swarm:
 
     def _is_slow(self, member: _Member) -> bool:
         """Whether a PNode's sources are so slow that it is worth the origin's second copy."""
-        since = self._now() - self._limits.piece_slow_s
+        since = self._now() - _PIECE_SLOW_S
         return any(order.at < since and order.source.peer != ORIGIN for order in member.orders.values())
 
     def _rarest(self, pieces: int) -> int:
@@ -285,7 +293,7 @@ class Swarm:
         if source.peer not in member.avoided:
             member.failures += 1
         if isinstance(source, _Member):
-            member.avoided[source.peer] = Instant(self._now() + self._limits.piece_source_avoided_s)
+            member.avoided[source.peer] = Instant(self._now() + _PIECE_SOURCE_AVOIDED_S)
             source.slots = self._limits.passed_at_once
         self._end(member, piece)
         self._file(member)
@@ -293,9 +301,9 @@ class Swarm:
     def _adapt(self, order: _Order, size_bytes: int) -> None:
         """Gives a source another upload slot if it has used all and was quick, and takes one away if it was not."""
         source, took_s, limits = order.source, self._now() - order.at, self._limits
-        if took_s < limits.piece_quick_s * size_bytes / limits.piece_bytes and source.sending >= source.slots:
+        if took_s < _PIECE_QUICK_S * size_bytes / limits.piece_bytes and source.sending >= source.slots:
             source.slots = min(source.slots + 1, _SLOTS_MOST)
-        elif took_s > 2 * limits.piece_quick_s:
+        elif took_s > 2 * _PIECE_QUICK_S:
             source.slots = max(source.slots // 2, limits.passed_at_once)
 
     def _is_hungry(self, member: _Member) -> bool:

@@ -52,6 +52,8 @@ _APPROVED_PAGE = 500
 """Approved submissions in one reply: at most 16 MiB."""
 _DELETE_POLL_S = 0.05
 _DAY_S = 86400.0
+_EXAMPLES_PER_DAY = 2000
+"""Rate limit of one person's submissions at an orchestrator: at most 64 MiB a day."""
 
 
 class StoredSubmissions:
@@ -60,8 +62,7 @@ class StoredSubmissions:
     def __init__(self, effects: Effects) -> None:
         self._effects = effects
         self.log = StoredLog(effects, Submissions())
-        per_day = effects.limits.person_examples_per_day
-        self._rates = TokenBuckets(per_day / _DAY_S, per_day)
+        self._rates = TokenBuckets(_EXAMPLES_PER_DAY / _DAY_S, _EXAMPLES_PER_DAY)
         self._sweeping = False
 
     async def fresh(self) -> Submissions:
@@ -159,9 +160,8 @@ class StoredSubmissions:
     def count(self, author: Person, examples: int) -> None:
         """Applies a person's rate limit to a number of new examples. A document counts by its size. Raises :class:`NoCapacity`."""
         if not self._rates.take(author.id, self._effects.now, examples):
-            per_day = self._effects.limits.person_examples_per_day
             raise NoCapacity(
-                f"a person can submit {per_day:,} examples a day: try again later", reason_code="daily_quota"
+                f"a person can submit {_EXAMPLES_PER_DAY:,} examples a day: try again later", reason_code="daily_quota"
             )
 
     async def deliver(self, author: Person, queued: Mapping[str, RatedExample], unix_s: float, edited: str) -> None:

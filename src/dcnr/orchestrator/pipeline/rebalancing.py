@@ -7,6 +7,12 @@ from dcnr.orchestrator.placement.problem import Problem
 from dcnr.orchestrator.session.moves import Moves
 from dcnr.orchestrator.session.views import TrainingView
 
+_REBALANCE_SHARE = 0.8
+"""Share to which a move must shrink the predicted time of the slowest pipeline stage, because predictions are
+inexact."""
+_REBALANCE_FACTOR = 3.0
+"""Multiple of its cost that a move of a session must save over the rest of the run."""
+
 
 class Rebalancing:
     """Decides whether a better pipeline placement is worth the pause of a move."""
@@ -58,7 +64,7 @@ class Rebalancing:
         speeds = [effects.nodes.upload_speed(peer).bytes_per_s for peer in session.hosts()]
         sending_s = max((session.peer_snapshots.size_bytes / speed for speed in speeds if speed), default=0.0)
         cost_s = limits.move_cost_s + sending_s
-        if after_s > limits.rebalance_share * before_s or gain_s < limits.rebalance_factor * cost_s:
+        if after_s > _REBALANCE_SHARE * before_s or gain_s < _REBALANCE_FACTOR * cost_s:
             return
         session.peer_snapshots.stop_s = limits.move_patience_s + 2 * sending_s  # Speeds are inexact.
         effects.emit(

@@ -27,6 +27,10 @@ from dcnr.protocol.session.memory import stored_state_bytes
 
 _STATE_SLACK_BYTES = 1 << 20
 """What the grant for a state allows beyond twice its estimated size: the header of its object, and buffers."""
+_PEER_SNAPSHOT_COST_S = 0.02
+"""Smallest assumed cost of a peer snapshot, because its copies and writes take time that is not measured."""
+_LOSS_PRIOR_S = 600.0
+"""Assumed time between failures of PNodes before the first one is observed. Volunteers' machines come and go."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -62,7 +66,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         limits = log.effects.limits
         self._save_interval = SaveInterval(
             log.effects.now,
-            prior_s=limits.loss_prior_s,
+            prior_s=_LOSS_PRIOR_S,
             least_s=limits.peer_snapshot_least_s,
             cost_factor=limits.peer_snapshot_cost_factor,
             urgent_factor=limits.peer_snapshot_urgent_factor,
@@ -431,7 +435,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         for peer in sorted({*self.replica_holders, *self._owner.hosts()}):
             self._announce(peer, point)
         took_s = self._effects.now - snapshot.done_at
-        self._save_interval.saved(self._effects.now, max(took_s, self._effects.limits.peer_snapshot_cost_s))
+        self._save_interval.saved(self._effects.now, max(took_s, _PEER_SNAPSHOT_COST_S))
         self._owner.place_if_needed()
 
     def _announce(self, peer: PeerId, snapshot: RestorePoint) -> None:

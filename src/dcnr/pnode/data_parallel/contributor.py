@@ -43,6 +43,9 @@ from dcnr.protocol.machine.flow import Flows
 from dcnr.protocol.ranges import microbatches
 from dcnr.protocol.session.record import Record
 
+_CONTRIBUTED_AHEAD = 2
+"""Number of microbatches whose examples a contributor prefetches."""
+
 
 @lru_cache(maxsize=1)
 def _network(record: bytes, definition: bytes) -> Model:
@@ -316,7 +319,7 @@ class ContributorSession:
             )
         steps = (each for each in self._steps.values() if each.step > process.step or each.work is work)
         pending = ((each, number) for each in steps for number in each.pending())
-        ahead = max(self.threads, process.gpu_lanes) + self._limits.contributed_ahead
+        ahead = max(self.threads, process.gpu_lanes) + _CONTRIBUTED_AHEAD
         for each, number in islice(pending, ahead) if process.columns else ():
             each.read(number, self._fetch_examples)
         self.shard_exchange.delete_unused(work.step - process.delay, self._limits.published_kept, self._reading)

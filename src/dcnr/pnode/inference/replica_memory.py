@@ -24,6 +24,9 @@ from dcnr.protocol.machine import Effect, Instant, ResizeCaches
 
 _AUDITOR_CACHE_SCALE = 1 / 2
 """Beyond its minimum, an auditor takes half of what a replica would."""
+_PARSER_EXTRA_BYTES = 256 << 20
+"""Most memory that a replica reserves for grammars beyond ``parser_least_bytes``. A long string with ``maxLength``
+takes 50 MB."""
 
 
 class ReplicaMemory:
@@ -129,7 +132,7 @@ class ReplicaMemory:
             demand = replace(
                 demand,
                 least_bytes=demand.least_bytes - self._spare_bytes(memory),
-                most=Caches(memory.needs.most - memory.needs.least, self._limits.parser_extra_bytes if parses else 0),
+                most=Caches(memory.needs.most - memory.needs.least, _PARSER_EXTRA_BYTES if parses else 0),
                 cache_scale=_AUDITOR_CACHE_SCALE if memory.message.audits else 1.0,
                 held=memory.caches,
             )

@@ -10,7 +10,6 @@ import asyncio
 import concurrent.futures
 import logging
 
-from dcnr.base.limits import Limits
 from dcnr.ids import SessionId, Sha256
 from dcnr.protocol.machine import Retain
 from dcnr.runtime.driver.ports import Home
@@ -24,26 +23,28 @@ BATCH_BYTES = 16 << 20
 """Bytes of tensors for auditors in memory from which they are written to disk at once, without waiting for more."""
 
 _Tensor = tuple[Retain, memoryview]
+_RETAINING_BYTES = 256 << 20
+"""Most bytes of tensors for auditors that wait in memory for the disk. More are dropped, and those steps cannot be
+audited."""
 
 
 class Retainer:
     """Batched background writer of the received tensors that are kept for auditors. Call it on the loop's thread."""
 
-    def __init__(self, home: Home, table: CountedTable, limits: Limits) -> None:
+    def __init__(self, home: Home, table: CountedTable) -> None:
         self._home = home
         self._table = table
-        self._limits = limits
         self._loop = asyncio.get_running_loop()
         self._thread = concurrent.futures.ThreadPoolExecutor(1, "retained")
         self._unwritten: list[_Tensor] = []
         self._bytes = 0
-        """Total size of the tensors for auditors that are not on disk yet. Beyond ``Limits.retaining_bytes``, new ones are dropped."""
+        """Total size of the tensors for auditors that are not on disk yet. Beyond ``_RETAINING_BYTES``, new ones are dropped."""
         self._timer: asyncio.TimerHandle | None = None
 
     def keep(self, effect: Retain) -> None:
         handle = effect.tensor.handle
         data = self._table.backend.view(self._table.get(handle))
-        if self._bytes + len(data) > self._limits.retaining_bytes:
+        if self._bytes + len(data) > _RETAINING_BYTES:
             logger.warning("the disk is too slow to keep received tensors for auditors")
             return
         self._bytes += len(data)

@@ -77,7 +77,7 @@ class Transfers:
             lambda: asyncio.Semaphore(_WEIGHT_DOWNLOADS_MOST)
         )
         self._prefetcher = RowPrefetcher(table, limits)
-        self.retainer = Retainer(home, table, limits)
+        self.retainer = Retainer(home, table)
         self.stoppable: dict[int, asyncio.Task[None]] = {}
         """Running ``Upload``, ``Obtain`` and ``GetPiece`` tasks, which can be canceled, by the id of their effect."""
 

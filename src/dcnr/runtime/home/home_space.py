@@ -29,6 +29,9 @@ _GIB = 1 << 30
 """Unit of the default limit, so that messages that name it do not change with every file of another program."""
 _SETTLED_S = 3.0
 """Age from which an unchanged modification time proves that a folder is unchanged. FAT keeps it in steps of 2 s."""
+_DISK_SHARE = 0.5
+"""Share of the disk space that is free or used by the home, which is the default limit. The rest stays with the
+machine's owner."""
 
 
 def on_disk(size_bytes: int) -> int:
@@ -179,7 +182,7 @@ class HomeSpace:
             self._stored_bytes, self._measured = sessions.total() + caches + files, True
             with suppress(OSError):
                 available = shutil.disk_usage(self._home).free + self._stored_bytes
-                self._default_bytes = max(LIMITS.disk_least_bytes, int(LIMITS.disk_share * available) // _GIB * _GIB)
+                self._default_bytes = max(LIMITS.disk_least_bytes, int(_DISK_SHARE * available) // _GIB * _GIB)
             return sessions
 
     def _tree_bytes(self, folder: str, before: dict[str, _Listing]) -> int:

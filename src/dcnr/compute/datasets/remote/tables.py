@@ -50,6 +50,9 @@ _BITS_AT_ONCE = 1 << 16
 """Bytes unpacked at a time from the bitmap that marks a table's validation rows, to bound memory."""
 HeldOut = Callable[[str], Awaitable[bytes]]
 """Callback that loads, by its sha256, the bitmap that marks a remote table's validation rows (:class:`Origin`)."""
+_TABLES_AT_ONCE = 3
+"""Most shards of remote tables that are built concurrently, from different servers. Each needs some 10 MB of memory,
+and twice ``table_chunk_bytes`` more in the worst case."""
 
 
 class RemoteTables:
@@ -61,7 +64,7 @@ class RemoteTables:
         self._held_out = held_out
         self._kept = ShardCache(folder, limits.table_cache_bytes, limits.table_cache_share, claim=claim)
         self._limits = limits
-        self._threads = ThreadPoolExecutor(limits.tables_at_once, "tables")
+        self._threads = ThreadPoolExecutor(_TABLES_AT_ONCE, "tables")
         """Threads that build shards. Their number bounds memory; the pool is separate because they may block on a server for long."""
         self._reading: WeakValueDictionary[frozenset[str], asyncio.Lock] = WeakValueDictionary()
         """One lock per set of servers: one shard is built from them at a time, so that a slow server delays only its own tables."""

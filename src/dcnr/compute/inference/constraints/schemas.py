@@ -67,6 +67,10 @@ _INEXACT_PART = re.compile(
 """Matches the parts of a pattern that llguidance does not enforce exactly: such characters, their escapes, and negated Unicode classes."""
 _WHITESPACE = r"[ ]|\n[ \t]{0,20}"
 """The whitespace between two JSON tokens. It is bounded, because small models would otherwise fill a completion with it."""
+_MAX_DEPTH = 20
+"""Deepest nesting of subschemas in a JSON schema. OpenAI allows 10."""
+_MAX_SUBSCHEMAS = 5000
+"""Most subschemas in a JSON schema: as many as OpenAI allows properties."""
 
 
 def transform(schema: Any, change: Callable[[Schema, Path], Schema], path: Path = ()) -> Any:
@@ -98,10 +102,10 @@ def prepared(schema: Schema, field: str, limits: Limits) -> Schema:
 
     def change(inner: Schema, path: Path) -> Schema:
         depths[path] = 1 + depths.get(path[:-1], depths.get(path[:-2], 0))
-        if depths[path] > limits.schema_depth:
-            raise refusal(field, path, f"the schema is nested more than {limits.schema_depth} levels deep")
-        if len(depths) > limits.schema_subschemas:
-            raise refusal(field, path, f"the schema has more than {limits.schema_subschemas:,} subschemas")
+        if depths[path] > _MAX_DEPTH:
+            raise refusal(field, path, f"the schema is nested more than {_MAX_DEPTH} levels deep")
+        if len(depths) > _MAX_SUBSCHEMAS:
+            raise refusal(field, path, f"the schema has more than {_MAX_SUBSCHEMAS:,} subschemas")
         if reason := _unenforced(inner):
             raise refusal(field, path, reason)
         if "$ref" in inner:

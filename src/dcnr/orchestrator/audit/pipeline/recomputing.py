@@ -21,6 +21,10 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
 
+_AUDIT_SLOWNESS = 10.0
+"""Multiple of the session's own time that an audit may take, plus ``audit_silence_s`` to begin. Home connections upload
+up to ten times more slowly than they download, and an auditor only computes while it has nothing else to do."""
+
 
 class Recomputation:
     """Drives one auditor through a replay, as a temporary session. ``then`` is called once, with the outcome."""
@@ -92,7 +96,7 @@ class Recomputation:
     def _silence_most_s(self) -> float:
         """The time that the auditor has for its next microbatch, which takes minutes with a large model."""
         limits, microbatch_s = self._effects.limits, self.audit.interval.step_s / self.audit.microbatches
-        patience_s = max(limits.audit_silence_s, limits.audit_slowness * microbatch_s)
+        patience_s = max(limits.audit_silence_s, _AUDIT_SLOWNESS * microbatch_s)
         return with_pauses(self._effects, self.auditor, patience_s)
 
     def _check_timeout(self) -> None:
@@ -100,7 +104,7 @@ class Recomputation:
         if self._over:
             return
         limits, now = self._effects.limits, self._effects.awake
-        most_s = limits.audit_silence_s + limits.audit_slowness * self.audit.took_s
+        most_s = limits.audit_silence_s + _AUDIT_SLOWNESS * self.audit.took_s
         most_s, silence_most_s = with_pauses(self._effects, self.auditor, most_s), self._silence_most_s()
         silence_s, used_s = now - self._heard_at, now - self._began_at
         if silence_s >= silence_most_s:

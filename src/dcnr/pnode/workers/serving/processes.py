@@ -59,6 +59,8 @@ logger = logging.getLogger(__name__)
 PROGRAM = "dcnr.pnode.process.serving"
 _End = DCNRError | None
 """The error that ends a response; ``None`` = it is complete."""
+_REPLICA_GRAMMAR_CPU_S = 10.0
+"""CPU time in which a PNode must compile a grammar. It may be much slower than the gateway that has accepted it."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -174,7 +176,7 @@ class ServingProcesses:
         self._generating = 0
         """The number of open requests that generate tokens, and of audits. The others only score a text, as evaluations do."""
         self._backoff = Backoff()
-        self._grammars = GrammarSandbox(limits, limits.replica_grammar_cpu_s)
+        self._grammars = GrammarSandbox(limits, _REPLICA_GRAMMAR_CPU_S)
 
     # --- effects -----------------------------------------------------------------------------------------------
 

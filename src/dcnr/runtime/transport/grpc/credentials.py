@@ -46,6 +46,11 @@ _NEXT_ADDRESS_S = 0.25
 _NETWORK_BITS = 64
 """Prefix length by which IPv6 callers are rate-limited: whoever has one address has the whole prefix."""
 _LOCAL = Caller(peer=PeerId(""), key=b"", roles=LOCAL, reader=TRUSTED)
+_NON_MEMBER_CALLS_PER_S = 10.0
+"""Rate limit for the RPCs of all non-members at one address. They can only ask to join, which may add objects to the
+store."""
+_NON_MEMBER_CALLS_BURST = 200.0
+"""Burst size for the RPCs of non-members at one address: a classroom that joins at once."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,7 +100,7 @@ class Security:
         self._proofs: dict[Sha256, tuple[tuple[Signed, ...], Metadata]] = {}
         self._callers: dict[bytes, Caller] = {}
         self._allowances = TokenBuckets(limits.calls_per_s, limits.calls_burst)
-        self._non_members = TokenBuckets(limits.non_member_calls_per_s, limits.non_member_calls_burst)
+        self._non_members = TokenBuckets(_NON_MEMBER_CALLS_PER_S, _NON_MEMBER_CALLS_BURST)
         self._changes = 0
         """The community's change counter when the cache of verified callers was last cleared; a new value clears it again."""
 

@@ -41,6 +41,9 @@ logger = logging.getLogger(__name__)
 _METHODS = {m.name: m for name in ("Data", "Serving") for m in services_pb2.DESCRIPTOR.services_by_name[name].methods}
 _AT = " at "
 """Separates the id of the only PNode to which a pooled connection may lead from its addresses."""
+_MAX_DIRECT_RETRY_S = 600.0
+"""Longest backoff after a failed direct read from the store. An attempt takes seconds where the store cannot be
+reached."""
 
 
 class DataClient:
@@ -134,7 +137,7 @@ class DataClient:
                 except _DirectReadFailed as error:
                     length_s = self._limits.direct_retry_first_s
                     if pause is not None:
-                        length_s = min(2 * pause.length_s, self._limits.direct_retry_most_s)
+                        length_s = min(2 * pause.length_s, _MAX_DIRECT_RETRY_S)
                     self._indirect[at] = _DirectReadBackoff(until=loop.time() + length_s, length_s=length_s)
                     logger.info("%s is read through the data service for %.0f s: %s", download.key, length_s, error)
                 else:

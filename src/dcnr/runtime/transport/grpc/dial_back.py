@@ -32,6 +32,9 @@ _REACHED_MOST = 10_000
 """Most peers whose confirmed addresses are remembered. Each takes some hundred bytes."""
 
 logger = logging.getLogger(__name__)
+_DIAL_BACK_PORTS = 4
+"""Most ports in one dial-back request ("connect to me, to test if I am reachable"): the peer's own and the router's,
+and spares."""
 
 
 class DialBack:
@@ -59,8 +62,8 @@ class DialBack:
 
     async def _dial_back(self, request: Any, context: Any) -> Any:
         ports = tuple(dict.fromkeys(request.ports))
-        if len(ports) > self._limits.dial_back_ports or not all(0 < port < 1 << 16 for port in ports):
-            raise UsageError(f"a peer may name up to {self._limits.dial_back_ports} ports from 1 to 65535")
+        if len(ports) > _DIAL_BACK_PORTS or not all(0 < port < 1 << 16 for port in ports):
+            raise UsageError(f"a peer may name up to {_DIAL_BACK_PORTS} ports from 1 to 65535")
         source = transport.caller_address(context)
         if source is None or source.is_loopback or source.is_link_local:
             return reachability_pb2.DialledBack(relays=self.relays(), peer=self._peer)

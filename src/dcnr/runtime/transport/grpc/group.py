@@ -32,7 +32,10 @@ from dcnr.runtime.transport.grpc.version_gate import HANDSHAKE_FLAGS
 
 _LEADER, _MEMBER = "dcnr.v1.Group", "dcnr.v1.GroupPart"
 _PIECES: dict[str, Any] = {"request_deserializer": GroupPiece.FromString, "response_serializer": serialize}
-_PATIENCE = ("grpc.http2.ping_timeout_ms", int(LIMITS.member_patience_s * 1000))
+_MEMBER_PATIENCE_S = 10.0
+"""Time after which a group machine or leader that answers no ping or connection counts as lost. A busy machine pauses
+for less."""
+_PATIENCE = ("grpc.http2.ping_timeout_ms", int(_MEMBER_PATIENCE_S * 1000))
 """gRPC option for the ping timeout. Without it, a process that hangs is noticed after more than a minute."""
 _SERVER = [*transport.server_options(LIMITS), _PATIENCE]
 _CHANNEL = [
@@ -169,7 +172,7 @@ async def _until_lost(channel: Any, notes: asyncio.Queue[str | None]) -> None:
 
 async def _connects(channel: Any) -> bool:
     try:
-        await asyncio.wait_for(channel.channel_ready(), LIMITS.member_patience_s)
+        await asyncio.wait_for(channel.channel_ready(), _MEMBER_PATIENCE_S)
     except TimeoutError:
         return False
     return True

@@ -50,6 +50,8 @@ _SPEEDS_EVERY = 20
 """Every so many heartbeats, one carries the measured connection speeds, which hardly change."""
 _PEERS_KEPT = 10_000
 """Most peers whose newest incarnation and link are remembered, unless more are linked. Each takes some hundred bytes."""
+_FLOOD_PAUSE_S = 60.0
+"""Time for which a member that has exceeded ``frames_per_s`` gets no new link."""
 
 
 class RunningServer(Protocol):
@@ -451,7 +453,7 @@ class LinkHub:
 
     def _down(self, link: Link, reason: str, tell: bool) -> None:
         if link.flooded:
-            self._flooders[link.remote.peer] = asyncio.get_running_loop().time() + self.limits.flood_pause_s
+            self._flooders[link.remote.peer] = asyncio.get_running_loop().time() + _FLOOD_PAUSE_S
         if self._links.get(link.remote.peer) is link:
             del self._links[link.remote.peer]
             if tell and not self._stopped:

@@ -34,6 +34,12 @@ JOINED = relay_pb2.RelayedBytes().SerializeToString()
 """The relay's first message to both ends, which says that they are connected."""
 
 logger = logging.getLogger(__name__)
+_RELAY_BYTES_PER_S = 25e6
+"""Bandwidth limit of all connections to one peer through a relay: 100 Mbit/s in each direction, more than most
+volunteers have."""
+_RELAY_MESSAGE_BYTES = 4 << 10
+"""Least size that a relayed message counts for in the bandwidth limit, because a smaller one takes the relay as long:
+0.1 ms."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -129,7 +135,7 @@ class Relay:
             raise NoCapacity(f"this relay already serves {len(self._attached)} peers, which is its limit")
         if older is not None:
             older.new_connections.put_nowait(None)
-        attached = self._attached[peer] = _Attached(pacer=Pacer(self._limits.relay_bytes_per_s))
+        attached = self._attached[peer] = _Attached(pacer=Pacer(_RELAY_BYTES_PER_S))
         logger.info("peer %s can be reached through this relay", peer)
         self._report(peer, True)
         try:
@@ -219,7 +225,7 @@ class Relay:
         try:
             while (data := await source.read()) is not transport.EOF:
                 connection.moved = True  # It may have to wait for longer than an idle connection is kept.
-                await connection.pacer.take(max(len(data), self._limits.relay_message_bytes))
+                await connection.pacer.take(max(len(data), _RELAY_MESSAGE_BYTES))
                 for pacer in (self._pace.down, self._pace.up):
                     await pacer.take(len(data))
                 await target.write(data)

@@ -36,6 +36,8 @@ _METADATA_BYTES = 128 << 10
 
 EOF: Any = grpc.aio.EOF  # type: ignore[attr-defined]
 """Sentinel that a read of a gRPC stream returns after the last message."""
+_KEEPALIVE_TIMEOUT_S = 4.0
+"""Time after which a connection is closed if the other machine does not acknowledge its bytes."""
 
 
 def message_bytes(limits: Limits) -> int:
@@ -191,7 +193,7 @@ def upload_options(limits: Limits) -> list[tuple[str, int]]:
 def _keepalive(limits: Limits) -> list[tuple[str, int]]:
     return [
         ("grpc.keepalive_time_ms", int(limits.keepalive_interval_s * 1000)),
-        ("grpc.keepalive_timeout_ms", int(limits.keepalive_timeout_s * 1000)),
+        ("grpc.keepalive_timeout_ms", int(_KEEPALIVE_TIMEOUT_S * 1000)),
         ("grpc.keepalive_permit_without_calls", 1),
     ]
 

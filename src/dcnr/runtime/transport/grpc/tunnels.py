@@ -34,6 +34,12 @@ _PLAIN = re.compile(r"[\w./-]{1,80}", re.ASCII)
 """Folder paths that are safe for Unix sockets: gRPC gives a meaning to characters such as # and commas, and the limit is some 100 bytes."""
 
 logger = logging.getLogger(__name__)
+_NEAR_TIMEOUT_S = 0.5
+"""Connect timeout for an address in the same LAN, which answers within milliseconds or not at all."""
+_NEAR_RETRY_S = 60.0
+"""Time for which a LAN address that did not answer is not tried again: some networks isolate their machines."""
+_RELAY_PIECE_BYTES = 256 << 10
+"""Most bytes in one message through a relay; more do not make it faster."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -143,11 +149,11 @@ class Tunnels:
             raise Unreachable(f"{address} is in another local network")
         if not self._is_silent(address):
             try:
-                async with asyncio.timeout(self._limits.near_timeout_s):
+                async with asyncio.timeout(_NEAR_TIMEOUT_S):
                     _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
                 writer.close()
             except (OSError, TimeoutError, ValueError, OverflowError):
-                self._silent[address] = asyncio.get_running_loop().time() + self._limits.near_retry_s
+                self._silent[address] = asyncio.get_running_loop().time() + _NEAR_RETRY_S
             else:
                 return address
         raise Unreachable(f"{address} does not answer in this local network")
@@ -169,14 +175,13 @@ class Tunnels:
             else:
                 writer.close()
 
-        size = self._limits.relay_piece_bytes
         self._made += 1
         if hasattr(asyncio, "start_unix_server"):
             with contextlib.suppress(OSError):  # Some file systems have no sockets.
                 path = f"{self._folder_path or self._open_folder()}/{self._made}"
-                server = await asyncio.start_unix_server(connected, path, limit=size)
+                server = await asyncio.start_unix_server(connected, path, limit=_RELAY_PIECE_BYTES)
                 return _Socket(target=f"unix:{path}", server=server)
-        server = await asyncio.start_server(connected_by_tcp, "127.0.0.1", 0, limit=size)
+        server = await asyncio.start_server(connected_by_tcp, "127.0.0.1", 0, limit=_RELAY_PIECE_BYTES)
         return _Socket(target=f"127.0.0.1:{server.sockets[0].getsockname()[1]}", server=server)
 
     def _open_folder(self) -> str:
@@ -264,9 +269,7 @@ class Tunnels:
         try:
             stream = await self._stream("Accept", relay, id)
             try:
-                reader, writer = await asyncio.open_connection(
-                    host.strip("[]"), int(port), limit=self._limits.relay_piece_bytes
-                )
+                reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), limit=_RELAY_PIECE_BYTES)
             except BaseException:  # Also if this task is canceled.
                 await stream.close()
                 raise
@@ -340,7 +343,7 @@ class Tunnels:
 
     async def _send(self, call: Any, reader: asyncio.StreamReader) -> None:
         with contextlib.suppress(*BROKEN, OSError):
-            while data := await reader.read(self._limits.relay_piece_bytes):
+            while data := await reader.read(_RELAY_PIECE_BYTES):
                 await call.write(relay_pb2.RelayedBytes(data=data).SerializeToString())
             await call.done_writing()
 
