@@ -178,6 +178,11 @@ def test_making_a_graph_loads_no_transport_and_no_torch() -> None:
     report_loads(loads(("torch", "grpc"), [f"import dcnr; dcnr.{name}" for name in names]))
 
 
+def test_the_table_of_commands_loads_no_messages() -> None:
+    """Their dataclasses would make every command start a third more slowly."""
+    report_loads(loads(("dcnr.protocol.messages",), ["import dcnr.cli.main"]))
+
+
 def test_every_public_name_but_the_oracle_can_be_loaded_without_torch() -> None:
     names = [name for name in dcnr.__all__ if name != "oracle"]
     report_loads(loads(("torch",), [f"import dcnr; dcnr.{name}" for name in names]))

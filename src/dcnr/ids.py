@@ -37,8 +37,12 @@ def sha256_of(data: bytes | bytearray | memoryview) -> Sha256:
     return Sha256(hashlib.sha256(data).hexdigest())
 
 
+def is_hexadecimal(text: str, characters: int) -> bool:
+    return len(text) == characters and set(text) <= set("0123456789abcdef")
+
+
 def is_sha256(text: object) -> bool:
-    return isinstance(text, str) and len(text) == 64 and all(c in "0123456789abcdef" for c in text)
+    return isinstance(text, str) and is_hexadecimal(text, 64)
 
 
 def is_temporary(session: str) -> bool:

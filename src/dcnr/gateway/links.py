@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from ipaddress import ip_address
+from typing import TYPE_CHECKING
 from urllib.parse import urlencode, urlsplit
 
 from dcnr.community.membership.reachability import host_of, is_ip, join_address
-from dcnr.protocol.messages.status import Status
+
+if TYPE_CHECKING:
+    from dcnr.protocol.messages import Status
 
 JOIN = "#join="
 

@@ -10,7 +10,6 @@ from dcnr.base.json_documents import field_values, parsing
 from dcnr.community.trust.signatures import PEER_CHARACTERS as PEER_CHARACTERS
 from dcnr.community.trust.signatures import Signer as Signer
 from dcnr.community.trust.signatures import Verify as Verify
-from dcnr.community.trust.signatures import is_hexadecimal as is_hexadecimal
 from dcnr.community.trust.signatures import is_peer_id as is_peer_id
 from dcnr.community.trust.signatures import is_signed as is_signed
 from dcnr.community.trust.signatures import may_have as may_have
@@ -18,6 +17,7 @@ from dcnr.community.trust.signatures import peer_of as peer_of
 from dcnr.community.trust.signatures import sign as sign
 from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, PeerId, Sha256
+from dcnr.ids import is_hexadecimal as is_hexadecimal
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.messages.base import Signed
 

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from dcnr.community.trust.signatures import is_hexadecimal
 from dcnr.errors import UsageError
-from dcnr.ids import sha256_of
+from dcnr.ids import is_hexadecimal, sha256_of
 
 SCHEME = "dcnr://"
 _ID_CHARACTERS = 64

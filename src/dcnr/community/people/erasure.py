@@ -34,7 +34,7 @@ REMAINS = {
     "entries": "what version 0.5 or older has written: a founder's name in `init/record.json`, and the name, a file's name or a reason in the log entries",
     "shards": "shards of interrupted datasets, which may have tokens of the texts (`dcnr store clean`)",
     "evidence": "evidence of wrong results, which may have tokens of the texts",
-    "invites": "the machines of the person's invites, with their names (`dcnr invite revoke`)",
+    "invites": "the machines of the person's invites, with their names (`dcnr invite revoke --members`)",
     "namesakes": "other people who have or had this name",
     "copies": "copies of the store, until they have caught up (`dcnr status`)",
 }

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from dcnr.ids import PeerId, sha256_of
+from dcnr.ids import PeerId, is_hexadecimal, sha256_of
 from dcnr.protocol.messages.base import Signed
 
 Verify = Callable[[bytes, bytes, bytes], bool]
@@ -19,7 +19,6 @@ PEER_CHARACTERS = 40
 """Length of a peer id that is derived from a key: 160 bits."""
 _RANDOM_CHARACTERS = 32
 """Length of the random peer ids of the first release."""
-_HEXADECIMAL = frozenset("0123456789abcdef")
 
 
 class Signer(Protocol):
@@ -36,10 +35,6 @@ class Signer(Protocol):
 def peer_of(key: bytes) -> PeerId:
     """The id of the peer with this public key."""
     return PeerId(sha256_of(b"dcnr peer\0" + key)[:PEER_CHARACTERS])
-
-
-def is_hexadecimal(text: str, characters: int) -> bool:
-    return len(text) == characters and not set(text) - _HEXADECIMAL
 
 
 def is_peer_id(text: str) -> bool:

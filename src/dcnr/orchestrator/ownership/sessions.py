@@ -7,9 +7,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from dcnr.community.trust.readers import Privacy
-from dcnr.community.trust.signatures import is_hexadecimal
 from dcnr.errors import DCNRError, InvalidData, ProtocolError, UnknownName, UsageError
-from dcnr.ids import AUDIT, SHARED, Instance, NetworkId, PeerId, SessionId
+from dcnr.ids import AUDIT, SHARED, Instance, NetworkId, PeerId, SessionId, is_hexadecimal
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.model import Model
