@@ -89,7 +89,6 @@ EXTRA = {
     "dcnr.protocol.session.numbering": {"shlex"},
     # The word lists are constants that come with the package.
     "dcnr.documents.language.words": {"tomllib", "importlib"},
-    "dcnr.documents.grounding.quoting": {"textwrap"},
     # "Did you mean ...?" in its errors.
     "dcnr.base.name_lists": {"difflib"},
     "dcnr.documents.grounding.pointer_prompt": {"string"},

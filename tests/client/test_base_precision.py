@@ -28,6 +28,7 @@ WIDE_HEAD = analyse(templates.gpt(layers=1, dim=4098, heads=1, vocab=8, context=
         ("best", WIDE_HEAD, [new("a")], "float32, because VNode"),
         ("best", MODEL, [without_kernels("a")], "float32, because no trusted PNode"),
         ("best", MODEL, [new("a", untrusted=True), without_kernels("b")], "float32, because no trusted PNode"),
+        ("best", MODEL, [replace(new("a"), leaving=True), without_kernels("b")], "float32, because no trusted PNode"),
         ("best", MODEL, [replace(without_kernels("a"), colour="gone")], "int8, because"),
     ],
 )

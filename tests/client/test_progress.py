@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import re
 import subprocess
 import sys
@@ -127,3 +128,21 @@ def test_nobody_else_sees_anything(
         update("half", 1, 2)
     assert capsys.readouterr() == ("", "")
     assert wanted or not sys.stderr.getvalue()  # type: ignore[attr-defined]
+
+
+def test_a_reason_that_is_too_long_for_the_bar_is_printed_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    stream, reason = terminal(monkeypatch), "waiting, " * 10 + "so add a PNode"
+    with progress_bar(status=True) as update:
+        update("step 0 of 9", 0, 9)
+        update(reason, 0, 9)
+        assert f"{reason}\n" in stream.getvalue()
+
+
+def test_tqdms_variable_turns_the_bars_off() -> None:
+    program = (
+        "import sys; from dcnr.base.platform.progress_bar import progress_bar; sys.stderr.isatty = lambda: True\n"
+        "with progress_bar(status=True) as update: update('a', 0, 2); update('b', 1, 2)"
+    )
+    done = subprocess.run([sys.executable, "-c", program], env=os.environ | {"TQDM_DISABLE": "1"}, capture_output=True)
+    assert (done.returncode, done.stderr) == (0, b"")

@@ -44,7 +44,8 @@ def with_base_precision(recipe: Recipe, written: Model, nodes: Iterable[NodeInfo
 
 def _why_no_kernels(nodes: Iterable[NodeInfo]) -> str:
     """Returns why no PNode could update or audit a session on an int8 base; '' = one could, or none is connected."""
-    offers = [node.capabilities for node in nodes if node.colour != "gone" and not node.untrusted]
+    usable = (node for node in nodes if not (node.colour == "gone" or node.quarantine or node.excluded or node.leaving))
+    offers = [node.capabilities for node in usable if not node.untrusted]
     if offers and not any(LORA_INT8 in offer.features for offer in offers):
         return "no trusted PNode has the native kernels"
     return ""

@@ -53,7 +53,7 @@ def test_a_placement_changes_no_bit_of_portable_kernels() -> None:
         "    trainer.run(3)\n"
         "    return trainer.state_objects()\n"
         "for graph, data in ((graph, data), (images, pictures)):\n"
-        "    apart = Trainer(graph, Recipe(steps=3), data).network.order\n"
+        "    apart = Trainer(graph, Recipe(steps=3), data).model.order\n"
         "    placement = {vnode: str(number) for number, vnode in enumerate(apart)}\n"
         "    assert trained(graph, data, None) == trained(graph, data, placement)\n"
     )

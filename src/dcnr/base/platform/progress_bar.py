@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 import warnings
 from collections.abc import Callable, Iterator
@@ -9,6 +10,7 @@ from contextlib import contextmanager, nullcontext
 from functools import cache
 from typing import Any
 
+_BAR_COLUMNS = 20
 Update = Callable[[str, int, int], None]
 """Callback that updates a progress bar with a text, the amount done, and the total (0 = unknown)."""
 
@@ -26,7 +28,7 @@ def progress_bar(*, in_bytes: bool = True, status: bool = False, enabled: bool =
     bar: Any = None
 
     def update(text: str, done: int, total: int) -> None:
-        nonlocal bar
+        nonlocal bar, enabled
         if not enabled or (bar is None and 0 < total <= done):
             return
         if bar is None or (text != bar.desc and not status):
@@ -38,11 +40,16 @@ def progress_bar(*, in_bytes: bool = True, status: bool = False, enabled: bool =
                 total=total or None,
                 unit="B" if in_bytes else "it",
                 unit_scale=in_bytes,
-                bar_format="|{bar:20}| {desc}" if status else None,
+                bar_format=f"|{{bar:{_BAR_COLUMNS}}}| {{desc}}" if status else None,
                 leave=False,
                 miniters=0,
             )
+        if bar.disable:  # The user has set TQDM_DISABLE.
+            enabled = False
+            return
         is_news = text != bar.desc and done == bar.n
+        if is_news and not in_notebook and len(text) > shutil.get_terminal_size().columns - _BAR_COLUMNS - len("|| "):
+            bar.write(text, file=sys.stderr)  # The bar cuts off its end, where a reason for waiting has the advice.
         bar.desc, bar.total = text, total or None  # Some totals are estimates at first.
         # tqdm skips updates that come too fast. A new reason for waiting may be the last one for a long time.
         if not bar.update(done - bar.n) and is_news:
@@ -52,7 +59,7 @@ def progress_bar(*, in_bytes: bool = True, status: bool = False, enabled: bool =
         yield update
     finally:
         enabled = False  # A thread whose caller was canceled may still report.
-        if bar is not None:
+        if bar is not None and not bar.disable:
             bar.close()
             if status:
                 bar.write(bar.desc, file=sys.stderr)

@@ -6,14 +6,15 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.guests import standing, with_owner
 from dcnr.cli.show.health import print_disks
 from dcnr.cli.show.output import Verbose, moment, print_table, printable, say, size, warn
 from dcnr.community.membership.reachability import in_words
-from dcnr.protocol.messages import NodeInfo
-from dcnr.protocol.messages.heartbeats import describe_replica
+
+if TYPE_CHECKING:
+    from dcnr.protocol.messages import NodeInfo
 
 
 def node_facts(info: NodeInfo, owner: str | None) -> dict[str, Any]:
@@ -149,6 +150,7 @@ def _hardware_remarks(infos: Sequence[NodeInfo]) -> Iterator[str]:
 def _work_remarks(infos: Sequence[NodeInfo]) -> Iterator[str]:
     """Says what each PNode serves, and why it gets no work."""
     from dcnr.community.membership.health import UNREACHABLE_ADVICE
+    from dcnr.protocol.messages.heartbeats import describe_replica
 
     for info in infos:
         pnode = f"PNode {info.descriptor.peer}"

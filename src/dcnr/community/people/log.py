@@ -16,7 +16,7 @@ TEXTS = f"{PREFIX}texts/"
 DOCUMENTS = f"{PREFIX}documents/"
 """Key prefix of the texts of documents."""
 UNCONFIRMED_TEXTS = f"{PREFIX}unconfirmed/"
-"""Key prefix of the texts that unconfirmed people have submitted, for the same reason."""
+"""Key prefix of the texts that unconfirmed people have submitted."""
 TEXT_PREFIXES = TEXTS, DOCUMENTS, UNCONFIRMED_TEXTS
 DOCUMENT = "document-"
 """Prefix of the id of a submission that is a document."""

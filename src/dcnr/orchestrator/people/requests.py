@@ -229,7 +229,7 @@ class People:
             _route(m.SearchSubmissions, by_role, moderation.search),
             _route(m.ModerateSubmission, by_role, naming(moderation.moderate)),
             _route(m.AddDocument, by_role, naming(lambda message, actor: documents.add(message, PRODUCER, actor))),
-            _route(m.UploadDocument, confirmed, lambda upload, author: documents.add(upload, author, self._actor(""))),
+            _route(m.UploadDocument, confirmed, lambda upload, author: documents.add(upload, author, Actor())),
             _route(m.SetDocumentDate, by_role, documents.set_date),
             _route(m.KeepAddressing, by_role, documents.keep_addressing),
             _route(m.RestoreDocument, by_role, naming(documents.restore)),

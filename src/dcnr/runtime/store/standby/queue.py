@@ -47,10 +47,7 @@ async def deliver(mirror: Store, call: Call, copied: Callable[[], Awaitable[obje
                 for batch in in_batches(filter(None, entries)):
                     await call(request(entries=batch))
                 sent += len(some)
-        except (
-            Refused,
-            NoCapacity,
-        ) as error:  # The orchestrator refuses this standby, or too many decisions wait there.
+        except (Refused, NoCapacity) as error:  # The standby is refused, or too many decisions wait.
             refusals.append(error)
         if sent and copied is not None:
             await copied()
