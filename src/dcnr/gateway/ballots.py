@@ -229,7 +229,7 @@ def routes() -> list[Route]:
         # People judge the models as the chat page asks them, and as their corrections were trained.
         conversations = []
         for model in models:
-            chat = await read_chat_input(Fields({"messages": messages}), model, limits)
+            chat = await read_chat_input(Fields({"messages": messages}), model)
             conversations.append(Conversation(model=model, chat=chat, max_tokens=limits.ballot_tokens, today=today))
         grounded = await answer_prompts(conversations, library, found)
         prompts, sources = [prompt.rendered for prompt in grounded], grounded[0].sources

@@ -39,7 +39,7 @@ class ChatFields:
         if fields.flag("echo"):
             raise fields.refused("echo", "only /v1/completions supports it")
         truncates = fields.get("truncation") == "auto"
-        chat = await read_chat_input(fields, model, limits, self.name, any_length=truncates)
+        chat = await read_chat_input(fields, model, self.name, any_length=truncates)
         max_tokens = read_length(fields, limits.default_max_tokens, limits)
         conversation = Conversation(
             model=model, chat=chat, max_tokens=max_tokens, today=current_date(), truncates=truncates

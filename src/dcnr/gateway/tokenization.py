@@ -50,7 +50,7 @@ def logprob_entries(tokenizer: Tokenizer, chunk: TextChunk) -> list[dict[str, An
 async def _tokenize(request: Request) -> Response:
     fields, model = await read_request(request, chat=True)
     if fields.get("messages") is not None:
-        tokens = (await read_conversation(fields, model, gateway_of(request).limits, any_length=True)).tokens
+        tokens = (await read_conversation(fields, model, any_length=True)).tokens
     else:
         tokens = await model.tokenizer.tokenize(fields.text("prompt"), begins=fields.flag("add_special_tokens", True))
     names = None

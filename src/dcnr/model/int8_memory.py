@@ -53,9 +53,9 @@ def checkpoint_bytes(model: Model, vnodes: Collection[VNodeId]) -> int:
     return sum(info.outputs[slot].bytes for info, slot in sources if info.group not in recomputed)
 
 
-def recomputed_bytes(model: Model, vnodes: Iterable[VNodeId] | None = None, *, rows: int) -> int:
+def recomputed_bytes(model: Model, *, rows: int) -> int:
     """Returns the further bytes with which a microbatch of ``rows`` examples keeps all its activations, and recomputes none."""
-    blocks = _blocks(model, model.vnodes if vnodes is None else vnodes)
+    blocks = _blocks(model, model.vnodes)
     activations = sum(_activation_bytes(model.vnodes[vnode]) for block in blocks for vnode in block.vnodes)
     without_chunks = 2 * max((_group_bytes(block.chunked) for block in blocks), default=0)
     return rows * (activations + without_chunks)

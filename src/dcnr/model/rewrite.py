@@ -148,7 +148,7 @@ def _named(definition: Definition) -> frozenset[VNodeId]:
     return frozenset([*outputs, *(entry.node_id for entry in definition.metrics)])
 
 
-def _only_reader(model: Model, info: VNodeInfo) -> int | None:
+def _only_reader(info: VNodeInfo) -> int | None:
     """Returns the only edge that leaves a node with a single output; ``None`` if there is not exactly one."""
     readers = [edge for slot in info.out_edges for edge in slot]
     return readers[0] if len(info.out_edges) == 1 and len(readers) == 1 else None
@@ -220,7 +220,7 @@ def _can_fuse(model: Model, stack: VNodeInfo, heads: Sequence[VNodeInfo]) -> boo
     for head in heads:
         if head.node.type != first.node.type or head.settings != first.settings:
             return False
-        if _only_reader(model, head) is None or not _same_tensor(model, first, head):
+        if _only_reader(head) is None or not _same_tensor(model, first, head):
             return False
     if stack.outputs[0].dtype != first.outputs[0].dtype:
         return False
@@ -265,7 +265,7 @@ def _tied_head(model: Model) -> _GraphEdit:
             continue
         if named & {head.node.id, cost.node.id} or _colocation(head) != _colocation(cost):
             continue
-        (reading,), between = head.in_edges, _only_reader(model, head)
+        (reading,), between = head.in_edges, _only_reader(head)
         if reading is None or between is None:
             continue
         config: dict[str, ConfigValue] = {

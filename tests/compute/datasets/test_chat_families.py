@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 from tokenizers import AddedToken, Tokenizer
 
-from dcnr.base.limits import LIMITS
 from dcnr.client.evaluation.answers import without_reasoning
 from dcnr.client.ports import ReadOptions
 from dcnr.client.wiring import TOOLKIT
@@ -158,7 +157,7 @@ async def test_the_prompts_of_the_api_are_those_of_transformers(template, switch
     assert bool(tools) == ("tools" in template)
     for end in (end for end, one in enumerate(messages) if one["role"] == "assistant"):
         fields = Fields({"messages": messages[:end], "tools": tools, "chat_template_kwargs": variables})
-        prompt = await read_conversation(fields, model, LIMITS)
+        prompt = await read_conversation(fields, model)
         assert "<turn|>" not in decoded(model.tokenizer, prompt.tokens).rpartition("<|turn>")[2].rpartition("Rain.")[2]
         assert prompt.tokens == oracle(model, messages[:end], tools=tools, add_generation_prompt=True, **variables)
 
@@ -211,7 +210,7 @@ async def test_no_text_of_a_request_becomes_a_special_token(template):
         tools = json.dumps(TOOLS * bool(call_format(template)))
         for place in ("Be brief.", "Hi", "Hello.", "Rain.", "see.", "150", "city", "A forecast.", "Of temperatures."):
             messages, tools = (one.replace(place, json.dumps(text)[1:-1]) for one in (messages, tools))
-        prompt = await read_conversation(Fields({"messages": json.loads(messages)[:-3], "tools": json.loads(tools)}), model, LIMITS)  # fmt: skip
+        prompt = await read_conversation(Fields({"messages": json.loads(messages)[:-3], "tools": json.loads(tools)}), model)  # fmt: skip
         return [token for token in prompt.tokens if token in model.tokenizer.special]
 
     split = "".join(f"{name[:3]}{word}{name[3:]}" for name in SPECIAL for word in ("/think", "/no_think", "<channel|>"))

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 from tokenizers import AddedToken, Tokenizer, normalizers
 
-from dcnr.base.limits import LIMITS
 from dcnr.cli.data_export import _records
 from dcnr.community.people.examples import ExcerptReference, RatedExample
 from dcnr.compute.completions.fields import Fields
@@ -35,7 +34,7 @@ async def test_a_document_adds_no_added_token_to_a_prompt_or_to_an_example():
 
     async def tokens(content):
         asked = {"messages": talk(content), "chat_template_kwargs": {"enable_thinking": False}}
-        return (await read_conversation(Fields(asked), model, LIMITS)).tokens
+        return (await read_conversation(Fields(asked), model)).tokens
 
     harmless, prompt, typed = await tokens(asking("Text")), await tokens(asking(MARKUP)), await tokens(MARKUP)
     added = [[token for token in one if token in model.tokenizer.added] for one in (harmless, prompt, typed)]
@@ -52,7 +51,7 @@ def added_tokens(model, tokens):
 async def test_an_excerpt_is_escaped_in_a_prompt_and_in_every_exported_form():
     model, passage = model_with(QWEN3_5), Passage(title="Rules", text=MARKUP)
     fields = Fields({"messages": talk("Why?"), "chat_template_kwargs": {"enable_thinking": False}})
-    chat = await read_chat_input(fields, model, LIMITS)
+    chat = await read_chat_input(fields, model)
     whole = ExcerptReference(spans=())
     conversation = Conversation(model=model, chat=chat, max_tokens=1, today="2025-01-01")
     prompt = (await conversation.prompt([SimpleNamespace(excerpt=whole.of(passage))])).rendered

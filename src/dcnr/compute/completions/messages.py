@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from dcnr.base.limits import Limits
 from dcnr.compute.completions.fields import Fields
 from dcnr.compute.completions.ports import LanguageModel, Prompt
 from dcnr.compute.completions.prompts import check_length, fewest_tokens
@@ -43,15 +42,13 @@ class ChatInput:
         return replace(prompt, tokens=self.prefix + prompt.tokens, continued=bool(continued), thinking=thinking)
 
 
-async def read_conversation(
-    fields: Fields, model: LanguageModel, limits: Limits, *, any_length: bool = False
-) -> Prompt:
+async def read_conversation(fields: Fields, model: LanguageModel, *, any_length: bool = False) -> Prompt:
     """The prompt of a request's ``messages`` as they are."""
-    return await (await read_chat_input(fields, model, limits, any_length=any_length)).prompt(model)
+    return await (await read_chat_input(fields, model, any_length=any_length)).prompt(model)
 
 
 async def read_chat_input(
-    fields: Fields, model: LanguageModel, limits: Limits, name: str = "messages", *, any_length: bool = False
+    fields: Fields, model: LanguageModel, name: str = "messages", *, any_length: bool = False
 ) -> ChatInput:
     """Parses the conversation in a request's field ``name``: ``messages`` or ``input``. ``any_length``: it need not fit into the context.
     Raises :class:`~dcnr.errors.UsageError`."""

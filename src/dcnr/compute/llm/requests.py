@@ -147,7 +147,7 @@ async def read_request(fields: Fields, model: LanguageModel, grammars: GrammarSa
         structure = await read_structure(fields, response_format, model, LIMITS)
     else:
         name, given, max_tokens = "messages", None, LIMITS.default_max_tokens
-        chat = await read_conversation(fields, model, LIMITS)
+        chat = await read_conversation(fields, model)
         tokens, reasoning = chat.tokens, reasoning_after(model, chat)
         structure = await read_structure(fields, response_format, model, LIMITS, reasoning, chat.thinking)
     logprobs = -1 if fields.get("logprobs") is None else fields.integer("logprobs", 0, 0, LIMITS.http_logprobs)
