@@ -9,12 +9,12 @@ A record without a list of capabilities has only one digest of the whole catalog
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from itertools import combinations
 from typing import Any, Final
 
+from dcnr.ids import sha256_of
 from dcnr.model.catalogue.lora import ADAPTER
 from dcnr.model.declarations import BASE_KERNELS, WITH_BACKWARD
 from dcnr.model.graph import ConfigValue, json_bytes
@@ -138,7 +138,7 @@ def _digest(packages: Iterable[str], revisions: Mapping[str, int]) -> str:
     ]
     released = [{**RELEASED[name], "revision": revisions[name]} for name in RELEASED_TYPES]
     types = sorted([*released, *own], key=lambda kind: str(kind["name"]))
-    return hashlib.sha256(json_bytes({"common": RELEASED["*"]["keys"], "types": types})).hexdigest()
+    return sha256_of(json_bytes({"common": RELEASED["*"]["keys"], "types": types}))
 
 
 def _key_description(key: Key) -> dict[str, Any]:

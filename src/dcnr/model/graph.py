@@ -5,13 +5,12 @@ Nothing here is checked beyond its JSON form; :func:`dcnr.model.analysis.analyse
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from dcnr.ids import NetworkId, VNodeId
+from dcnr.ids import NetworkId, VNodeId, sha256_of
 
 ConfigValue = str | int | float | bool | tuple[int, ...] | None
 UNSPECIFIED: Final[tuple[int, ...]] = (0,)
@@ -332,4 +331,4 @@ def _shapes(value: Any) -> tuple[tuple[int, ...], ...] | None:
 
 def network_id(definition: Definition) -> NetworkId:
     """Returns a model's id: the sha256 of its canonical JSON."""
-    return NetworkId(hashlib.sha256(canonical_json(definition)).hexdigest())
+    return NetworkId(sha256_of(canonical_json(definition)))

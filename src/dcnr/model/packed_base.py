@@ -3,12 +3,11 @@ whole base."""
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from dcnr.ids import Sha256, VNodeId
+from dcnr.ids import Sha256, VNodeId, sha256_of
 from dcnr.model.kv_cache_support import matrices_of, precision_for, serving_bytes
 from dcnr.model.lora import INT8
 from dcnr.model.model import Model, VNodeInfo
@@ -41,7 +40,7 @@ def packed_name(
     from :func:`packed_rewrites`. ``files``: the names of the weight files."""
     format = WEIGHT_FORMATS[precision]
     facts = [format.known_answer, format.layout, written.id, rewrites, sorted(files.items()), vnodes]
-    return hashlib.sha256(json.dumps(facts).encode()).hexdigest() + PACKED
+    return sha256_of(json.dumps(facts).encode()) + PACKED
 
 
 def served_form(written: Model, trained: Model) -> Model:

@@ -5,12 +5,11 @@
 
 from __future__ import annotations
 
-import hashlib
 from dataclasses import replace
 
 from dcnr.compute.formats.decoder import DecoderSpec, DeltaSpec, ExpertsSpec, LayerSpec, Rope
 from dcnr.errors import InvalidNetwork
-from dcnr.ids import VNodeId
+from dcnr.ids import VNodeId, sha256_of
 from dcnr.model.model import Model, VNodeInfo
 from dcnr.model.node_type import Settings, flag, integer, number
 from dcnr.model.types import CATALOGUE
@@ -203,7 +202,7 @@ class _NodeDigests:
             info = model.vnodes[vnode]
             if info.node.type not in _PASS_THROUGH:
                 known = (self.signature(vnode), [self.digest(source) for source in self.sources(vnode)])
-                self.digests[vnode] = hashlib.sha256(repr(known).encode()).hexdigest()
+                self.digests[vnode] = sha256_of(repr(known).encode())
 
     def digest(self, vnode: VNodeId | None) -> str:
         return "" if vnode is None else self.digests[vnode]

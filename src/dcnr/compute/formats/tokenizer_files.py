@@ -6,7 +6,6 @@ tokens, such as ``bos_token``, are kept beside it (:data:`dcnr.model.recipe.rele
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -25,6 +24,7 @@ from dcnr.compute.formats.small_files import (
 )
 from dcnr.compute.inference.special_tokens import END_OF_TEXT, default_separator, end_tokens, named_tokens
 from dcnr.errors import InvalidData
+from dcnr.ids import sha256_of
 from dcnr.model.recipe import release_metadata
 
 _ADDITIONAL = "additional_special_tokens"
@@ -100,7 +100,7 @@ def read_tokenizer(folder: Path, config: Mapping[str, Any], vocab: int) -> Impor
         names[_ADDITIONAL] = further
     data = _compact(document)
     if data != original and len(kept) == len(own):
-        names[release_metadata.SAME_IDS] = [hashlib.sha256(original).hexdigest()]
+        names[release_metadata.SAME_IDS] = [sha256_of(original)]
     if settings.get("split_special_tokens"):
         remarks.append("split_special_tokens is ignored: in prompts, the names of special tokens mean these tokens")
     return ImportedTokenizer(data=data, generation={release_metadata.TOKENIZER_CONFIG: names}, remarks=tuple(remarks))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import math
 from typing import Final
 
@@ -17,6 +16,7 @@ from dcnr.compute.kernels.binding import NDArray
 from dcnr.compute.kernels.gguf_self_test import why_wrong
 from dcnr.compute.kernels.target import NATIVE, find_target
 from dcnr.errors import DCNRError
+from dcnr.ids import sha256_of
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.declarations import BASE_KERNELS
@@ -67,7 +67,7 @@ def serving_class(model: Model, precision: str, backend: Backend, numeric_class:
     facts = [_expected(name, precision) for name in (BASE_KERNELS, *further_families(served_vnodes(model, None)))]
     if numeric_class:
         facts += str(backend.target is None), numeric_class
-    return facts[0] if len(facts) == 1 else hashlib.sha256(" ".join(facts).encode()).hexdigest()[:12]
+    return facts[0] if len(facts) == 1 else sha256_of(" ".join(facts).encode())[:12]
 
 
 def _expected(family: str, precision: str) -> str:
@@ -116,7 +116,7 @@ def decoder_digest(decoder: Decoder, chunks: tuple[int, ...]) -> str:
     ]
     sampled = process_logits(logits[-len(queries) :], queries, logits.shape[1], decoder.backend)
     scores = [(token, *score.top_tokens, score.logprob, *score.top_logprobs) for token, score in sampled if score]
-    return hashlib.sha256(logits.tobytes() + np.array(scores).tobytes()).hexdigest()[:12]
+    return sha256_of(logits.tobytes() + np.array(scores).tobytes())[:12]
 
 
 def _fixed(shape: tuple[int, ...], seed: int) -> NDArray:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 from collections.abc import Sequence
 from dataclasses import replace
@@ -20,6 +19,7 @@ from dcnr.compute.llama_cpp.decoder import GpuDecoder
 from dcnr.compute.llama_cpp.gguf_cache import adapter_file
 from dcnr.compute.llama_cpp.process import GpuProcess
 from dcnr.errors import ComputeError
+from dcnr.ids import sha256_of
 from dcnr.model.gpu_memory import GPU_STEP_TOKENS, gpu_memory
 from dcnr.model.inference_memory import state_slots
 from dcnr.model.model import Model
@@ -87,7 +87,7 @@ class GpuModel:
         self.allocated_bytes: int = allocated_bytes
         # Idle threads of the sampler's kernels would spin on the cores that the driver needs.
         self.decoder = GpuDecoder(process, replace(exact.decoder.backend, threads=1), exact.decoder.context)
-        digest = hashlib.sha256(f"{self.device.name} {precision}".encode()).hexdigest()
+        digest = sha256_of(f"{self.device.name} {precision}".encode())
         self.runner = replace(
             exact,
             decoder=self.decoder,

@@ -8,7 +8,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import os
 import re
@@ -21,6 +20,7 @@ from pathlib import Path
 
 from dcnr.base.platform import files, machine
 from dcnr.compute.kernels.target import cache_in
+from dcnr.ids import sha256_of
 
 logger = logging.getLogger(__name__)
 
@@ -65,4 +65,4 @@ def packed_folder(name: str, paths: Sequence[Path], version: str) -> Path | None
 
 
 def _digest(facts: object) -> str:
-    return hashlib.sha256(ascii(facts).encode()).hexdigest()[:_DIGEST_DIGITS]
+    return sha256_of(ascii(facts).encode())[:_DIGEST_DIGITS]

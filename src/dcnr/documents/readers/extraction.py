@@ -7,7 +7,6 @@ with the document, which is empty if the message is an error. The system ends th
 from __future__ import annotations
 
 import gc
-import hashlib
 import json
 import os
 import sys
@@ -24,6 +23,7 @@ from dcnr.documents.readers.quotes import with_quotes
 from dcnr.documents.readers.reader import FORMATS
 from dcnr.documents.readers.visible_text import VISIBLE_TEXTS
 from dcnr.errors import InvalidData
+from dcnr.ids import sha256_of
 
 
 def _read_csv(data: bytes) -> Extracted:
@@ -76,7 +76,7 @@ def extract(name: str, data: bytes) -> tuple[str, bytes]:
     ]:
         title = first.text
     title = (clean(title) or path.stem)[:HEADING_CHARACTERS]
-    source = hashlib.sha256(data).hexdigest()
+    source = sha256_of(data)
     passages = cut(blocks, title)
     document = DocumentText(name=name, title=title, source_sha256=source, passages=passages).to_bytes()
     check_size(len(document))

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 import io
 from collections import OrderedDict
 from collections.abc import Callable
 from threading import Lock
 
 from dcnr.errors import CorruptObject
+from dcnr.ids import sha256_of
 from dcnr.model.recipe.origin import OriginFile
 
 Read = Callable[[str, int, int, int], bytes]
@@ -42,7 +42,7 @@ class BlockCache:
         return joined[start - first * block_bytes :][:length]
 
     def _checked(self, file: OriginFile, number: int, block: bytes) -> bytes:
-        if hashlib.sha256(block).hexdigest() != file.blocks[number]:
+        if sha256_of(block) != file.blocks[number]:
             raise CorruptObject(
                 f"{file.uri}: block {number} has changed since the dataset was added: add it again to train on the new file"
             )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Mapping
 from dataclasses import replace
 from itertools import chain
@@ -16,7 +15,7 @@ from dcnr.compute.datasets.remote.blocks import BlockCache
 from dcnr.compute.datasets.remote.files import Files
 from dcnr.compute.datasets.remote.tables import ShardMaker, runs
 from dcnr.errors import InvalidData
-from dcnr.ids import Sha256
+from dcnr.ids import Sha256, sha256_of
 from dcnr.model.recipe.dataset import Manifest, shard_key
 from dcnr.model.recipe.origin import BLOCK_BYTES, Origin, OriginFile
 
@@ -38,7 +37,7 @@ def in_place(prepared: PreparedDataset, files: Files) -> PreparedDataset | None:
         block_bytes=BLOCK_BYTES,
         train=sides[0],
         validation=sides[1],
-        held_out=hashlib.sha256(bits).hexdigest() if bits else "",
+        held_out=sha256_of(bits) if bits else "",
     )
     try:
         manifest = replace(Manifest.from_bytes(prepared.manifest), origin=origin)
@@ -57,7 +56,7 @@ def _described(copy: Path, uri: str) -> OriginFile:
     blocks: list[Sha256] = []
     with copy.open("rb") as file:
         while block := file.read(BLOCK_BYTES):
-            blocks.append(Sha256(hashlib.sha256(block).hexdigest()))
+            blocks.append(sha256_of(block))
         size = file.tell()
     return OriginFile(uri=uri, size=size, rows=parquet.read_metadata(copy).num_rows, blocks=tuple(blocks))
 
@@ -80,7 +79,7 @@ def _reproduced(manifest: Manifest, copies: Mapping[str, Path], bits: bytes) -> 
                 continue
             made.add(place.sha256)
             for each, data in chain([(place, maker.make(place))], maker.neighbours(run, at, made.__contains__)):
-                if hashlib.sha256(data).hexdigest() != each.sha256:
+                if sha256_of(data) != each.sha256:
                     return False
                 made.add(each.sha256)
     return True

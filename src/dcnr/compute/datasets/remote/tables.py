@@ -7,7 +7,6 @@ shard also yields the neighboring shards that it contains.
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -28,7 +27,7 @@ from dcnr.compute.datasets.remote.blocks import BlockCache, BlockFile, Read
 from dcnr.compute.datasets.remote.circuit_breaker import CircuitBreaker, server_of
 from dcnr.compute.datasets.remote.shard_cache import Claim, ShardCache
 from dcnr.errors import CorruptObject, InvalidData, Refused, StoreUnavailable, Unavailable
-from dcnr.ids import Sha256
+from dcnr.ids import Sha256, sha256_of
 from dcnr.model.recipe.dataset import Column, Manifest
 from dcnr.model.recipe.origin import Origin, OriginFile
 
@@ -128,7 +127,7 @@ class RemoteTables:
         run, at = location
         maker = ShardMaker(self._blocks, manifest.origin, await self._bits(manifest.origin), self._limits)
         data = await self._with_retries(manifest, maker.make, run[at])
-        if hashlib.sha256(data).hexdigest() != sha256:
+        if sha256_of(data) != sha256:
             raise CorruptObject(
                 f"dataset {manifest.name!r}: column {run[at].column.name!r} has other values than the manifest says"
             )
@@ -138,7 +137,7 @@ class RemoteTables:
     def _keep(self, maker: ShardMaker, run: Sequence[ShardSpan], at: int, data: bytes) -> None:
         """Cache a shard and its neighbors. The shard comes last, so that it is not evicted: it is needed now."""
         for place, other in maker.neighbours(run, at, self._kept.has):
-            if hashlib.sha256(other).hexdigest() != place.sha256 or not self._kept.keep(place.sha256, other):
+            if sha256_of(other) != place.sha256 or not self._kept.keep(place.sha256, other):
                 break
         self._kept.keep(run[at].sha256, data)
 
@@ -165,7 +164,7 @@ class RemoteTables:
             self._bitmaps.move_to_end(origin.held_out)
             return self._bitmaps[origin.held_out]
         bits = await self._held_out(origin.held_out)
-        if len(bits) != origin.held_out_bytes or hashlib.sha256(bits).hexdigest() != origin.held_out:
+        if len(bits) != origin.held_out_bytes or sha256_of(bits) != origin.held_out:
             raise CorruptObject(f"{origin.held_out} is damaged: it should say which rows are held out")
         self._bitmaps[origin.held_out] = bits
         while len(self._bitmaps) > 1 and sum(map(len, self._bitmaps.values())) > self._limits.shard_cache_bytes:

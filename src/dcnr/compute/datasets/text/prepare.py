@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 import shutil
 import tempfile
@@ -31,7 +30,7 @@ from dcnr.compute.datasets.text.tokenizer import (
 from dcnr.compute.datasets.text.unreadable import all_unreadable, readable
 from dcnr.compute.inference.special_tokens import document_separator
 from dcnr.errors import InvalidData, UsageError
-from dcnr.ids import Sha256
+from dcnr.ids import sha256_of
 from dcnr.model.recipe.dataset import VALIDATION_SPLIT, Column, Manifest, Split, TokenizerRef, listed, tokenizer_key
 
 TRAINING_BYTES = 2_000_000
@@ -141,7 +140,7 @@ def prepare_text(
     data = tokenizer_data or encoder.to_json()
     reference = TokenizerRef(
         kind=tokenizer if tokenizer == "bytes" or vocab else "file",
-        sha256=Sha256(hashlib.sha256(data).hexdigest()),
+        sha256=sha256_of(data),
         vocab=encoder.vocab,
     )
     objects.add(tokenizer_key(reference.sha256), data)

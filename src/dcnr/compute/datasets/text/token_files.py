@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import tempfile
 import threading
 import weakref
@@ -14,7 +13,7 @@ import numpy as np
 
 from dcnr.compute.datasets.text.tokenizer import Tokens
 from dcnr.errors import InvalidData
-from dcnr.ids import Sha256
+from dcnr.ids import sha256_of
 from dcnr.model.recipe.dataset import Column, Shard, shard_key
 
 SHARD_TOKENS = 4_000_000
@@ -59,7 +58,7 @@ class StoredObjects(Mapping[str, bytes]):
 
     def add_shard(self, content: Callable[[], bytes], count: int) -> Shard:
         """Register a shard of ``count`` rows, whose bytes ``content`` makes."""
-        sha256 = Sha256(hashlib.sha256(content()).hexdigest())
+        sha256 = sha256_of(content())
         self._known[shard_key(sha256)] = content
         return Shard(sha256=sha256, count=count)
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal
 
 from dcnr.compute.inference.chat.arguments import QUOTE, dumped, written_gemma, written_tags
+from dcnr.ids import sha256_of
 
 NAME = re.compile(r"[A-Za-z0-9_.:-]{1,128}")
 """The name of a tool. Templates write it without escaping."""
@@ -138,7 +138,7 @@ def with_template_ids(messages: Sequence[Mapping[str, Any]], calls: CallFormat |
     def shortened(entry: Mapping[str, Any], key: str) -> dict[str, Any]:
         if key not in entry or SHORT_ID.fullmatch(entry[key]):
             return dict(entry)
-        return {**entry, key: hashlib.sha256(entry[key].encode()).hexdigest()[:9]}
+        return {**entry, key: sha256_of(entry[key].encode())[:9]}
 
     result = [shortened(message, "tool_call_id") for message in messages]
     for message in result:
