@@ -54,14 +54,12 @@ def find_cycle(count: int, edges: Edges, order: Sequence[int]) -> list[int]:
         if source in left and target in left:
             # Any predecessor that is left over will do: each such node has one, so walking back must come round.
             before.setdefault(target, source)
-    walk: list[int] = []
-    seen: dict[int, int] = {}
+    steps_to: dict[int, int] = {}
     position = min(left)
-    while position not in seen:
-        seen[position] = len(walk)
-        walk.append(position)
+    while position not in steps_to:
+        steps_to[position] = len(steps_to)
         position = before[position]
-    cycle = walk[seen[position] :][::-1]
+    cycle = list(steps_to)[steps_to[position] :][::-1]
     start = cycle.index(min(cycle))
     return cycle[start:] + cycle[:start]
 

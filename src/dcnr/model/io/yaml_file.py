@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -310,11 +311,9 @@ class _FileParser:
             if isinstance(value, _List) and value.items and all(isinstance(item, _Text) for item in value.items):
                 if takes_text(kind, key):
                     self._report(value.at, f"{where}: config key {key!r}: found a list, expected a text")
-                    continue
-                # The catalogue expects lists in the form of a text.
-                config[key] = f"[{', '.join(item.text for item in value.items if isinstance(item, _Text))}]"
-                continue
-            if not isinstance(value, _Text):
+                else:  # The catalogue expects lists in the form of a text.
+                    config[key] = f"[{', '.join(item.text for item in value.items if isinstance(item, _Text))}]"
+            elif not isinstance(value, _Text):
                 self._report(value.at, f"{where}: config key {key!r}: found {_kind(value)}, expected a single value")
             elif not value.null:
                 config[key] = value.text
@@ -411,10 +410,8 @@ class _FileParser:
         return 0 if tree is None else self._whole(tree, f"{where}: {key}")
 
     def _whole(self, tree: _Tree, where: str) -> int:
-        if isinstance(tree, _Text) and len(tree.text) <= 20 and tree.text.isascii():
-            digits = tree.text.removeprefix("-")
-            if digits.isdecimal():
-                return int(tree.text)
+        if isinstance(tree, _Text) and len(tree.text) <= 20 and re.fullmatch(r"-?[0-9]+", tree.text):
+            return int(tree.text)
         self._report(tree.at, f"{where}: found {_kind(tree)}, expected an integer")
         return 0
 
@@ -423,10 +420,8 @@ class _FileParser:
         if tree is None:
             return default
         if isinstance(tree, _Text) and "_" not in tree.text:
-            try:
+            with suppress(ValueError):
                 return float(tree.text)
-            except ValueError:
-                pass
         self._report(tree.at, f"{where}: {key}: found {_kind(tree)}, expected a number")
         return default
 
@@ -499,10 +494,6 @@ class _Flow(dict[str, Any]):
     """A mapping that is dumped in YAML's flow style, on one line."""
 
 
-class _Shapes(list[Any]):
-    """A list of shapes that is dumped in YAML's flow style, on one line."""
-
-
 class _Dumper(_DUMPER):  # type: ignore[misc]
     """YAML dumper for model files that writes repeated values in full, because anchors and aliases are refused on reading."""
 
@@ -514,13 +505,12 @@ def _flow_mapping(dumper: Any, data: _Flow) -> Any:
     return dumper.represent_mapping("tag:yaml.org,2002:map", data.items(), flow_style=True)
 
 
-def _flow_sequence(dumper: Any, data: _Shapes) -> Any:
+def _flow_sequence(dumper: Any, data: tuple[Any, ...]) -> Any:
     return dumper.represent_sequence("tag:yaml.org,2002:seq", data, flow_style=True)
 
 
 _Dumper.add_representer(_Flow, _flow_mapping)
 _Dumper.add_representer(tuple, _flow_sequence)
-_Dumper.add_representer(_Shapes, _flow_sequence)
 
 
 def _dumped_node(node: Node) -> dict[str, Any]:
@@ -529,7 +519,7 @@ def _dumped_node(node: Node) -> dict[str, Any]:
         written["config"] = _Flow(node.config)
     for key, shapes in (("input_shapes", node.input_shapes), ("output_shapes", node.output_shapes)):
         if shapes is not None:
-            written[key] = _Shapes(list(shape) for shape in shapes)
+            written[key] = tuple(shapes)
     return written
 
 
