@@ -12,6 +12,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import PurePosixPath
 from urllib.parse import SplitResult, quote, unquote, urljoin, urlsplit
 
@@ -71,13 +72,7 @@ class Web:
                 size = response.length  # The length of a partial response says nothing about the file.
             name = PurePosixPath(unquote(urlsplit(uri).path)).name or urlsplit(uri).netloc
             _check_kind(where, name, response)
-
-        def chunks() -> Iterator[bytes]:
-            return self._chunks(uri, size)
-
-        def read(start: int, length: int) -> bytes:
-            return self.read(uri, size, start, length)
-
+        chunks, read = partial(self._chunks, uri, size), partial(self.read, uri, size)
         return RemoteFile(uri=where, name=name, size=size, ranges=ranges, chunks=chunks, read=read)
 
     def read(self, uri: str, size: int, start: int, length: int) -> bytes:

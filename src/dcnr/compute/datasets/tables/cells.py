@@ -56,10 +56,10 @@ class Cells:
         self._separator = separator
         self._decimal = decimal
         self._certain = certain
-        self._real = False
+        self.real = False
         self._pieces: list[NDArray[Any]] = []
         self._missing: list[NDArray[np.intp]] = []
-        self._rows = 0
+        self.rows = 0
         self._counts = dict.fromkeys(("numbers", "booleans", "texts"), 0)
         self.shows_decimal = False
         """Whether some value in this column proves that the point or comma is a decimal mark."""
@@ -92,12 +92,12 @@ class Cells:
     def _add_numbers(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int]) -> None:
         """Append numbers that were parsed already (int64 or float64) to this csv column. ``text_of`` gives a cell's text by its index."""
         self._counts["numbers"] += len(values)
-        self._real |= values.dtype == np.float64
+        self.real |= values.dtype == np.float64
         self._keep(values, text_of, lines)
 
     def _keep(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int]) -> None:
         self._pieces.append(values)
-        self._rows += len(values)
+        self.rows += len(values)
         self._check_marks(values, text_of, lines)
         if values.dtype == np.float64:
             self._check_digits(values, text_of, lines)
@@ -186,8 +186,8 @@ class Cells:
                 self._first[kind] = (lines[position], given.strip())
         self.repeats_name |= any(composed(given.strip()) == self._name for given in known)
         if missing:
-            self._missing.append(np.array(missing, dtype=np.intp) + self._rows)
-        self._real |= any(type(value) is float for value in values)
+            self._missing.append(np.array(missing, dtype=np.intp) + self.rows)
+        self.real |= any(type(value) is float for value in values)
         try:
             whole = all(type(value) is int for value in values)
             numbers = np.array(values, dtype=np.int64 if whole else np.float64)
@@ -232,7 +232,7 @@ class Cells:
         """A cell of this csv column if most are text, to show why it is left out; '' = the column is empty, ``None`` = numeric."""
         if self._counts["texts"] > self._counts["numbers"] + self._counts["booleans"]:
             return self._first["texts"][1]
-        empty = self._rows and not any(self._counts.values()) and not self._first.keys() & {"ambiguous", "infinite"}
+        empty = self.rows and not any(self._counts.values()) and not self._first.keys() & {"ambiguous", "infinite"}
         return "" if empty else None
 
     def word_in(self, line: int) -> str:
@@ -241,15 +241,11 @@ class Cells:
         return cell[1] if cell[0] == line else ""
 
     @property
-    def real(self) -> bool:
-        return self._real
-
-    @property
     def missing(self) -> NDArray[np.bool_] | None:
         """Mask of the rows whose value is missing; ``None`` = no such row."""
         if not self._missing:
             return None
-        mask = np.zeros(self._rows, dtype=np.bool_)
+        mask = np.zeros(self.rows, dtype=np.bool_)
         mask[np.concatenate(self._missing)] = True
         return mask
 
@@ -284,10 +280,6 @@ class Cells:
             if piece.dtype == np.int64 and (lost := changed(piece, dtype)).any():
                 return 0, str(piece[lost][0])
         return None
-
-    @property
-    def rows(self) -> int:
-        return self._rows
 
     def take(self, dtype: str, exact: bool) -> NDArray[Any]:
         """Returns and frees a csv column's values. Raises :class:`InvalidData` if one exceeds ``dtype`` or, with ``exact``, is rounded."""
