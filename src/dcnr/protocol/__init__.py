@@ -3,5 +3,5 @@
 - ``session``: a training session's record, write-ahead log, checkpoints and events; releases and leases.
 - ``messages``: the messages between peers, as dataclasses.
 - ``machine``: state machines, their events and effects, and flows.
-- ``ranges``: sets of microbatches as ranges.
+- ``ranges``: sets of microbatches or steps as ranges.
 """

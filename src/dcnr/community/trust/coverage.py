@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from dcnr.protocol.ranges import union
+
 RANGES_MOST = 256
 """Step ranges kept per session. Gaps between them are rare; beyond this number, the oldest steps count as not settled."""
 
@@ -20,13 +22,7 @@ class Coverage:
         if instance < self.instance:
             return self
         kept = self._until(first - 1) if instance > self.instance else self.ranges
-        merged: list[tuple[int, int]] = []
-        for begin, end in sorted((*kept, (first, last))):
-            if merged and begin <= merged[-1][1] + 1:
-                merged[-1] = merged[-1][0], max(merged[-1][1], end)
-            else:
-                merged.append((begin, end))
-        return Coverage(instance=instance, ranges=tuple(merged[-RANGES_MOST:]))
+        return Coverage(instance=instance, ranges=union((*kept, (first, last)))[-RANGES_MOST:])
 
     def count(self, *, instance: int, base_step: int) -> int:
         """Number of settled steps that still count in the placement ``instance``, which has started after ``base_step``."""

@@ -8,7 +8,7 @@ from itertools import chain
 from typing import Any
 
 from dcnr.ids import PeerId
-from dcnr.protocol.ranges import Ranges
+from dcnr.protocol.ranges import Ranges, union
 
 ENDLESS = 2**53
 """The last step of a range that lasts as long as its placement."""
@@ -28,13 +28,7 @@ def without(steps: Ranges, first: int, last: int) -> Ranges:
 
 def merged(*steps: tuple[int, int]) -> Ranges:
     """Returns the union of ranges of steps, sorted and disjoint."""
-    union: list[tuple[int, int]] = []
-    for first, last in sorted(within(steps, 1, ENDLESS)):
-        if union and first <= union[-1][1] + 1:
-            union[-1] = union[-1][0], max(union[-1][1], last)
-        else:
-            union.append((first, last))
-    return tuple(union)
+    return union(within(steps, 1, ENDLESS))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
