@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass
@@ -11,7 +10,7 @@ from dcnr.community.people.labels import placeholder
 from dcnr.community.people.log import Entry, LogState
 from dcnr.documents.language.folding import fold_case as folded
 from dcnr.errors import NotAdmitted, Refused, UnknownName, UsageError
-from dcnr.ids import is_sha256
+from dcnr.ids import is_sha256, sha256_of
 
 KEY_PREFIX = "dcnr-person-"
 """The beginning of every personal key, by which a gateway tells it from its own API keys."""
@@ -33,7 +32,7 @@ UNKNOWN_KEY = "this personal key is unknown, or its person was removed: ask for 
 
 def key_sha256(key: str) -> str:
     """The hash that is stored in place of a personal key. Keys have 192 random bits, so it needs no salt."""
-    return hashlib.sha256(key.encode(errors="replace")).hexdigest()
+    return sha256_of(key.encode(errors="replace"))
 
 
 def no_key(person: str) -> str:
@@ -241,7 +240,7 @@ class Directory(LogState):
         if len(self.people) >= PEOPLE_MOST:
             raise Refused(f"a network has at most {PEOPLE_MOST:,} people: remove some first")
         self._check_new(digest)
-        id = hashlib.sha256(f"{self.position}/{digest}".encode()).hexdigest()[:16]
+        id = sha256_of(f"{self.position}/{digest}".encode())[:16]
         return {"do": "add", "person": id, "name": name, "key_sha256": digest, "unix_s": unix_s}
 
     def renew(self, name: str, digest: str, barred_vote: int = 0) -> Entry | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
@@ -14,7 +13,7 @@ from dcnr.documents.content.passages import CITATION, PASSAGE_ID, Passage, check
 from dcnr.documents.content.quotation import Quotation, read_quotation, read_spans, without_quotation
 from dcnr.documents.language.folding import fold_case
 from dcnr.errors import InvalidData
-from dcnr.ids import is_sha256
+from dcnr.ids import is_sha256, sha256_of
 from dcnr.model.recipe.chat import SETTING_TASK
 
 EXAMPLE_BYTES = 32 << 10
@@ -319,7 +318,7 @@ def checked_ids(ids: Sequence[Any]) -> tuple[str, ...]:
 def question_sha256(text: str) -> str:
     """The hash of a question, whatever its letter case, spacing and final punctuation."""
     words = fold_case(text).split()
-    return hashlib.sha256(" ".join(words).rstrip(" ?!.").encode()).hexdigest()
+    return sha256_of(" ".join(words).rstrip(" ?!.").encode())
 
 
 def held_out(

@@ -5,7 +5,6 @@ A decision is an entry of the log that its field ``log`` names, or an object of 
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -19,6 +18,7 @@ from dcnr.community.people.submissions import Submissions
 from dcnr.documents.content.editions import Details
 from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, UnknownName
+from dcnr.ids import sha256_of
 from dcnr.model.graph import json_bytes
 
 _ID_DIGITS = 24
@@ -81,7 +81,7 @@ class SetAside(LogState):
 
 
 def _id_of(decision: Entry) -> str:
-    return hashlib.sha256(json_bytes(decision)).hexdigest()[:_ID_DIGITS]
+    return sha256_of(json_bytes(decision))[:_ID_DIGITS]
 
 
 def needs_no_governor(decision: Entry, named: Collection[str]) -> bool:

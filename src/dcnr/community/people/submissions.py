@@ -3,7 +3,6 @@ from them. It has no texts. :mod:`~.reviews` and :mod:`~.moderation` have furthe
 
 from __future__ import annotations
 
-import hashlib
 import json
 import re
 from collections import Counter
@@ -32,6 +31,7 @@ from dcnr.community.people.submission import (
 from dcnr.documents.content.editions import Details
 from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, Unavailable, UnknownName
+from dcnr.ids import sha256_of
 
 DATASET = "community"
 """The name by which commands mean the approved examples. Their frozen versions are the datasets ``community-v1`` and so on."""
@@ -181,7 +181,7 @@ class Submissions(LogState):
         attempt = 0
         while True:
             data = example.to_bytes(author=author, attempt=attempt)
-            id = prefix + hashlib.sha256(data).hexdigest()
+            id = prefix + sha256_of(data)
             if id not in self.withdrawn and id not in avoided:
                 return id, data
             attempt += 1
@@ -486,7 +486,7 @@ class Submissions(LogState):
     def _document_hash(self, id: str) -> int:
         """A document's part of the revision."""
         details = self.details[id].date + (" kept" if self.details[id].keeps_addressing else "")
-        return int(hashlib.sha256(f"{id} {details}".encode()).hexdigest() if details else id.removeprefix(DOCUMENT), 16)
+        return int(sha256_of(f"{id} {details}".encode()) if details else id.removeprefix(DOCUMENT), 16)
 
     def _withdraw(self, ids: Sequence[str]) -> None:
         self.withdrawn.update(ids)

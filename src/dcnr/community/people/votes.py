@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field
@@ -13,6 +12,7 @@ from dcnr.community.people.actions import Decision, Overtaken
 from dcnr.community.people.log import Entry, LogState
 from dcnr.community.people.trainings import ACTIVE, CANCELED, OPENED, Training
 from dcnr.errors import Refused, UnknownName, UsageError
+from dcnr.ids import sha256_of
 from dcnr.model.graph import json_bytes
 
 if TYPE_CHECKING:  # `dcnr --help` imports this module.
@@ -26,7 +26,7 @@ SIDES, TIE = ("a", "b"), "tie"
 
 def weights_sha256(release: Release) -> str:
     """The hash by which a candidate is recognized under another name."""
-    return hashlib.sha256(json_bytes({vnode: one.sha256 for vnode, one in release.weights.items()})).hexdigest()
+    return sha256_of(json_bytes({vnode: one.sha256 for vnode, one in release.weights.items()}))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING
 
 from dcnr.base.platform import children
 from dcnr.community.people.votes import Votes
-from dcnr.errors import NotFound, StoreError
+from dcnr.errors import StoreError
 from dcnr.protocol import messages as m
 from dcnr.runtime.driver.ports import ClientCalls, Store
+from dcnr.runtime.store.replication import objects
 
 if TYPE_CHECKING:
     from dcnr.orchestrator.people.trainings import Trainings
@@ -72,9 +73,7 @@ async def _read_at_start(calls: ClientCalls, store: Store) -> None:
     pause_s = _LOOK_S
     while True:
         with suppress(StoreError):
-            try:
-                await store.get(Votes.key(1))
-            except NotFound:
+            if await objects.read(store, Votes.key(1)) is None:
                 return
             if not isinstance(await calls.call(m.GetTraining()), m.Refusal):
                 return

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from dcnr.base.name_lists import fewer
+from dcnr.base.sizes import mb
 from dcnr.community.trust.expiry import NO_TRUSTED_PNODE
 from dcnr.community.trust.ledger import Ledger, moment
 from dcnr.ids import PeerId, SessionId
@@ -56,19 +57,15 @@ def why_it_waits(
     holding = sorted({other for node in here.values() for other in node.reserved if other != session})
     if holding:
         held = sum(size for node in here.values() for other, size in node.reserved.items() if other != session)
-        parts.append(
-            f"{held / 2**20:,.1f} MiB are held by session {', '.join(holding)}: this session continues when that ends"
-        )
+        parts.append(f"{mb(held)} are held by session {', '.join(holding)}: this session continues when that ends")
     served = sum(state.reserved_bytes for node in here.values() for state in node.servings)
     if served:
-        parts.append(
-            f"{served / 2**20:,.1f} MiB are held by served models, which take turns with the session if that helps"
-        )
+        parts.append(f"{mb(served)} are held by served models, which take turns with the session if that helps")
     elif effects.nodes.promised_to_others(session):
         parts.append("it is the turn of a model with requests")
     if foreign := sum(node.foreign_bytes for node in here.values()) - served:
         text = "are held by sessions of other orchestrators: this session continues when they end"
-        parts.append(f"{foreign / 2**20:,.1f} MiB {text}")
+        parts.append(f"{mb(foreign)} {text}")
     for peer, (_, reason) in sorted(refused.items()):
         if reason and peer in here:
             parts.append(f"PNode {peer[:12]} on {here[peer].capabilities.hostname} refused it: {reason}")

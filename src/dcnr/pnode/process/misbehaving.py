@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import logging
 from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import replace
@@ -13,7 +12,7 @@ from typing import Any
 from dcnr.base.limits import LIMITS
 from dcnr.base.platform.durable import Content
 from dcnr.errors import DCNRError, Refused, Unavailable
-from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.ids import PeerId, SessionId, Sha256, sha256_of
 from dcnr.pnode.audit.misbehaving import Misbehaviour, wrong_gradient
 from dcnr.pnode.audit.misbehavior_names import ABORTING, MISLABELLED, RESPONSES, TEXTS, TIMED, is_due
 from dcnr.pnode.data_parallel.tasks import Microbatch
@@ -131,5 +130,5 @@ class Mislabelling:
     async def put_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""
     ) -> None:
-        wrong = Sha256(hashlib.sha256(sha256.encode()).hexdigest())
+        wrong = sha256_of(sha256.encode())
         await self._honest.put_object(peer, session, wrong, token, data, address)

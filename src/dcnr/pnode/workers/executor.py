@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import math
 import time
 from collections.abc import Callable, Sequence
@@ -19,7 +18,7 @@ from dcnr.compute.training.gradients import Gradients
 from dcnr.compute.training.program import Parameters, Program
 from dcnr.compute.training.state import VNodeState
 from dcnr.compute.training.tensors import Tensor, dtype_name, to_array, view
-from dcnr.ids import NetworkId, Sha256, VNodeId
+from dcnr.ids import NetworkId, Sha256, VNodeId, sha256_of
 from dcnr.model.model import Model, Segment
 from dcnr.model.recipe.recipe import grad_scale
 from dcnr.pnode import tasks as t
@@ -225,7 +224,7 @@ def put(table: TensorTable, tensors: Sequence[Tensor]) -> tuple[TensorRef, ...]:
             handle=table.put(tensor),
             shape=tuple(tensor.shape),
             dtype=dtype_name(tensor),
-            digest=hashlib.sha256(view(tensor)).hexdigest(),
+            digest=sha256_of(view(tensor)),
         )
         for tensor in tensors
     )

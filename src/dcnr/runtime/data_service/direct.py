@@ -7,7 +7,6 @@ prefetched when a microbatch is opened. A slow read continues in the background,
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import logging
 from collections import OrderedDict
 from collections.abc import Sequence
@@ -22,7 +21,7 @@ from dcnr.compute.datasets.remote.blocks import Read
 from dcnr.compute.datasets.remote.shard_cache import Claim
 from dcnr.compute.datasets.remote.tables import RemoteTables
 from dcnr.errors import CorruptObject, DCNRError
-from dcnr.ids import PeerId, Sha256
+from dcnr.ids import PeerId, Sha256, sha256_of
 from dcnr.model.recipe.dataset import Manifest, shard_key
 from dcnr.protocol.machine import TensorRef
 from dcnr.protocol.messages import RowsRef
@@ -138,7 +137,7 @@ class DirectTransfer:
         for column in columns:
             tensors.append(self._table.backend.empty(column.shape, column.dtype))
             self._table.backend.view(tensors[-1])[:] = column.data
-        digests = [hashlib.sha256(column.data).hexdigest() for column in columns]
+        digests = [sha256_of(column.data) for column in columns]
         return tuple(
             TensorRef(handle=self._table.put(tensor), shape=column.shape, dtype=column.dtype, digest=digest)
             for tensor, column, digest in zip(tensors, columns, digests, strict=True)

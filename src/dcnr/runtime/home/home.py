@@ -49,7 +49,7 @@ from dcnr.base.platform import files
 from dcnr.base.platform.durable import Content, pieces, portable_name, read_file, remove, replace_durably, replacing
 from dcnr.community.membership.identity import PEER_CHARACTERS, peer_of
 from dcnr.errors import ComputeError, Unavailable
-from dcnr.ids import SHARED, Incarnation, PeerId, SessionId, Sha256
+from dcnr.ids import SHARED, Incarnation, PeerId, SessionId, Sha256, sha256_of
 from dcnr.model.weight_formats import GGUF_COPY, PACKED
 from dcnr.protocol.machine import HomeScanned
 from dcnr.runtime.home.disk import disk_space
@@ -310,7 +310,7 @@ class HomeFolder:
     def _read(folder: Path, sha256: Sha256) -> bytes | None:
         path = _object(folder, sha256)
         data = _contents(path)
-        if data is not None and hashlib.sha256(data).hexdigest() != sha256:
+        if data is not None and sha256_of(data) != sha256:
             remove(path)
             return None
         return data

@@ -27,6 +27,7 @@ from dcnr.runtime.driver.ports import Store
 from dcnr.runtime.home.charter_files import open_envelope, seal
 from dcnr.runtime.home.home import HomeFolder, community_of
 from dcnr.runtime.process.state import client_key, copy_home, joined_home, standby_home, state_folder
+from dcnr.runtime.store.replication import objects
 from dcnr.runtime.transport.grpc.client import OrchestratorClient
 from dcnr.runtime.transport.grpc.credentials import Security
 
@@ -168,11 +169,7 @@ async def stored_community(store: Store) -> Community:
 
 async def has_charter(store: Store) -> bool:
     """Whether the store contains a charter, and so belongs to a community."""
-    try:
-        await store.get(charter_key(1))
-    except NotFound:
-        return False
-    return True
+    return await objects.read(store, charter_key(1)) is not None
 
 
 async def stored_charters(store: Store) -> Charters:

@@ -7,7 +7,6 @@ tensors are in partitions (``partition.py``), one per machine of a group, and ``
 
 from __future__ import annotations
 
-import hashlib
 import itertools
 import math
 import sys
@@ -27,7 +26,7 @@ from dcnr.compute.training.state import VNodeState
 from dcnr.compute.training.tensors import Tensor
 from dcnr.compute.training.whole_model import HERE, Outputs
 from dcnr.errors import ComputeError
-from dcnr.ids import Sha256, VNodeId
+from dcnr.ids import Sha256, VNodeId, sha256_of
 from dcnr.model.model import Segment
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.pnode.workers.data_parallel.partition import ModelPartition
@@ -462,7 +461,7 @@ class _OpenModel:
         """Returns the version hash of the weights and scales as they were ``back`` updates ago. Frozen weights count by their names."""
         hashes = sorted((self._merged(lambda part: part.hashes(back)) | self._base).items())
         lines = (f"{max(self._step - back, 0)}\n", *(f"{vnode} {sha256}\n" for vnode, sha256 in hashes))
-        return hashlib.sha256("".join(lines).encode()).hexdigest()
+        return sha256_of("".join(lines).encode())
 
     def _write_state(self, vnode: VNodeId) -> tuple[VNodeId, Sha256, int]:
         state = self._partition(vnode).state(vnode)

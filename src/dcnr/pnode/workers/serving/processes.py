@@ -7,7 +7,6 @@ training task. While one exists, training yields the processor.
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import hmac
 import json
 import logging
@@ -30,7 +29,7 @@ from dcnr.community.trust.responses import ANSWER, ResponseReceipt
 from dcnr.compute.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.compute.inference.validation import OUTGROWN, check, embeddable, only_scores
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Refused, Unavailable, UsageError
-from dcnr.ids import PeerId, Sha256
+from dcnr.ids import PeerId, Sha256, sha256_of
 from dcnr.model.memory_budget import KV_CACHE_SHARE
 from dcnr.model.recipe.dataset import tokenizer_key
 from dcnr.model.requests import STEPS_PER_STAGE, GpuState, TokenSignature
@@ -401,7 +400,7 @@ class ServingProcesses:
 
     async def draw_again(self, effect: DrawAgain, post: Callable[[Event], None]) -> None:
         """Audits another PNode's response by resampling each token after the response's own earlier ones, in one prefill."""
-        response = Sha256(hashlib.sha256(effect.receipt).hexdigest())
+        response = sha256_of(effect.receipt)
         try:
             message = AnswerAudited(answer=response, receipt=await self._drawn_again(effect))
         except DCNRError as error:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import io
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
@@ -16,7 +15,7 @@ import grpc
 from dcnr.base.limits import LIMITS, Limits
 from dcnr.base.platform.durable import Content
 from dcnr.errors import CorruptObject, DCNRError, StoreFull, StoreUnavailable, Unreachable, WireError
-from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.ids import PeerId, SessionId, Sha256, sha256_of
 from dcnr.model.node_type import AXES_MOST
 from dcnr.protocol.machine import TensorRef
 from dcnr.protocol.messages import Answered, Ask, RowsRef
@@ -344,7 +343,7 @@ class DataClient:
             raise WireError(f"{key} ended after {content.tell()} bytes")
         # Return the buffer without a copy, so that the object is in memory only once.
         data = content.getvalue()
-        actual = await asyncio.to_thread(_sha256, data)
+        actual = await asyncio.to_thread(sha256_of, data)
         if actual != download.sha256:
             raise CorruptObject(f"{key} from {address} has hash {actual}")
         return data
@@ -403,7 +402,7 @@ class DataClient:
         if offset != len(view) or len(columns) != len(ref.columns):
             raise WireError(f"rows of {ref.dataset} ended too early")
         for tensor, value in columns:
-            actual = await asyncio.to_thread(_sha256, self._table.backend.view(value))
+            actual = await asyncio.to_thread(sha256_of, self._table.backend.view(value))
             if actual != tensor.digest:
                 raise WireError(f"rows of {ref.dataset} from {address} have hash {actual}")
         return tuple(
@@ -581,7 +580,7 @@ def _read_presigned(url: str, size: int, download: _PartialDownload) -> bytes:
         data = fetch(url, size, None if download.piece is None else download.piece.offset)
     except Unreachable as error:
         raise _DirectReadFailed(str(error)) from error
-    if _sha256(data) != download.sha256:
+    if sha256_of(data) != download.sha256:
         raise _DirectReadFailed("the hash of its bytes is wrong")
     return data
 
@@ -593,7 +592,3 @@ def _fill(name: str, view: memoryview, offset: int, data: bytes) -> int:
         raise WireError(f"{name}: more than the {len(view)} bytes announced")
     view[offset:end] = data
     return end
-
-
-def _sha256(data: Any) -> str:
-    return hashlib.sha256(data).hexdigest()

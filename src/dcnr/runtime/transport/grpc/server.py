@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import ipaddress
 import logging
 import socket
@@ -492,7 +491,7 @@ def _dataset_methods(data: DataService, limits: Limits, watch: status.Watch) -> 
             yield grpc.Compression.Deflate
         for column in columns:
             content = memoryview(column.data).cast("B")
-            digest = await asyncio.to_thread(lambda held: hashlib.sha256(held).hexdigest(), content)
+            digest = await asyncio.to_thread(sha256_of, content)
             header = messages_pb2.Tensor(shape=column.shape, dtype=column.dtype, digest=digest)
             chunk = services_pb2.RowsChunk(column=column.name, tensor=header, size=len(content))
             for piece in _pieces(content, pieces):
