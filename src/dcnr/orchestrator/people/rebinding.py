@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass
 from functools import partial
-from itertools import chain
+from itertools import batched, chain
 from typing import Any, NamedTuple
 
 from dcnr.community.people import corrections
@@ -133,8 +133,8 @@ class Rebinding:
         due = [
             key for key in missing if key not in self._dispensable and self._is_due(state.by_id[key.id], missing[key])
         ]
-        for start in range(0, len(due), _BATCH_CORRECTIONS):
-            rebound = await self._rebound({key: missing[key] for key in due[start : start + _BATCH_CORRECTIONS]})
+        for batch in batched(due, _BATCH_CORRECTIONS, strict=False):
+            rebound = await self._rebound({key: missing[key] for key in batch})
             await self._submissions.log.commit(partial(_entry, rebound, revision, self._effects.unix_s()))
             self._dispensable |= {
                 key: missing[key] for key in rebound if not (rebound[key]["changes"] or key.is_suspended)

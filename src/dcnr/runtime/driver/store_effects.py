@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from itertools import batched
 
 from dcnr.base.limits import Limits
 from dcnr.errors import AlreadyExists, CorruptObject, DCNRError, NotFound, Refused, StoreError, StoreFull
@@ -104,9 +105,9 @@ class StoreEffects:
             except NotFound:
                 return 0
 
-        size_bytes, at_once = 0, self._limits.log_reads
-        for start in range(0, len(keys), at_once):
-            size_bytes += sum(await asyncio.gather(*map(size_of, keys[start : start + at_once])))
+        size_bytes = 0
+        for batch in batched(keys, self._limits.log_reads, strict=False):
+            size_bytes += sum(await asyncio.gather(*map(size_of, batch)))
         return size_bytes
 
     async def _check(self, key: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from itertools import batched
 
 from dcnr.community.people import log as people
 from dcnr.ids import sha256_of
@@ -37,9 +38,8 @@ async def hand_over(store: Store, call: Call) -> int:
     for batch in queue.in_batches(entries):
         await call(m.DeliverSetAside(entries=batch))
     texts = sorted(key for key in keys if key.startswith((*people.TEXT_PREFIXES, people.LABELS)))
-    for start in range(0, len(texts), set_aside.COMPARED_KEYS):
-        some = texts[start : start + set_aside.COMPARED_KEYS]
-        tombstones = {key: people.tombstone_key(people.submission_of(key)) for key in some}
+    for text_keys in batched(texts, set_aside.COMPARED_KEYS, strict=False):
+        tombstones = {key: people.tombstone_key(people.submission_of(key)) for key in text_keys}
         missing = set(await compare(dict.fromkeys(tombstones.values(), sha256_of(people.TOMBSTONE))))
         for key, tombstone in tombstones.items():
             if tombstone not in missing:

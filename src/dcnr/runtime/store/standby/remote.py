@@ -6,6 +6,7 @@ import asyncio
 import bisect
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
+from itertools import batched
 from typing import Any, NoReturn
 
 from dcnr.errors import StoreError
@@ -116,8 +117,7 @@ class RemoteStore:
         buckets = in_buckets(known, count)
         changed = [index for index in range(count) if digest_of(buckets[index]) != listing.buckets[index]]
         keys = set(known).difference(*(buckets[index] for index in changed))
-        for start in range(0, len(changed), _BUCKETS):
-            wanted = tuple(changed[start : start + _BUCKETS])
+        for wanted in batched(changed, _BUCKETS, strict=False):
             message = m.ListStore(
                 store=self.url, prefix=prefix, digest=listing.digest, buckets=wanted, bucket_count=count
             )

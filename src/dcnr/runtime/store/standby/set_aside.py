@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from itertools import batched
 from typing import Any
 
 from dcnr.community.people import labels
@@ -55,9 +56,8 @@ async def differing(store: Store, hashes: Mapping[str, str]) -> list[str]:
 async def lacking(own: Store, keys: Collection[str], compare: Compare) -> list[str]:
     """Returns those of ``keys`` that the successor lacks, ascending. After a log's first such entry, all later ones count too."""
     found: list[str] = []
-    ordered = sorted(keys)
-    for start in range(0, len(ordered), COMPARED_KEYS):
-        hashes = {key: sha256_of(await own.get(key)) for key in ordered[start : start + COMPARED_KEYS]}
+    for batch in batched(sorted(keys), COMPARED_KEYS, strict=False):
+        hashes = {key: sha256_of(await own.get(key)) for key in batch}
         different = set(await compare(hashes))
         for key in hashes:
             if key in different or (found and layout.before(key) == found[-1]):
