@@ -56,11 +56,16 @@ def parse_hosts(text: str) -> tuple[str, ...]:
     return hosts
 
 
-def host_of(address: str) -> str:
+def parse_address(address: str) -> tuple[str, int]:
+    """Splits ``host:port`` (also ``[::1]:50050``). gRPC itself would accept port 99999 and use another one."""
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal() or int(port) > PORT_MOST:
         raise UsageError(f"invalid address {address!r}: expected host:port with a port from 0 to 65535")
-    return host.strip("[]")
+    return host, int(port)
+
+
+def host_of(address: str) -> str:
+    return parse_address(address)[0].strip("[]")
 
 
 def is_loopback(host: str) -> bool:

@@ -37,6 +37,7 @@ from dcnr.protocol.messages import Refusal, Register, Status
 from dcnr.protocol.messages.inference import callers_salt
 from dcnr.reason_codes import make_error
 from dcnr.runtime.driver.ports import ClientCalls, DataService, InferenceService, ObjectService
+from dcnr.runtime.home.addresses import parse_address
 from dcnr.runtime.transport.grpc import forwarding, status, transport
 from dcnr.runtime.transport.grpc.channel import call_kind
 from dcnr.runtime.transport.grpc.codec import from_proto, to_proto
@@ -121,14 +122,6 @@ class Server:
         if self._relay is not None:
             self._relay.close()
         await asyncio.gather(*(server.stop(grace_s) for server in self._servers))
-
-
-def parse_address(address: str) -> tuple[str, int]:
-    """Split ``host:port`` (also ``[::1]:50050``). Raises :class:`UsageError`: gRPC itself would accept port 99999 and use another one."""
-    host, colon, port = address.rpartition(":")
-    if not colon or not host or not port.isdecimal() or int(port) > 65535:
-        raise UsageError(f"invalid address {address!r}: expected host:port with a port from 0 to 65535")
-    return host, int(port)
 
 
 async def serve(
