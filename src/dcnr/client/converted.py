@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from collections.abc import Mapping
 from dataclasses import replace
 
@@ -11,7 +10,7 @@ import numpy as np
 
 from dcnr.client.ports import DataCalls, Progress
 from dcnr.errors import NotFound
-from dcnr.ids import DatasetId, Sha256
+from dcnr.ids import DatasetId, sha256_of
 from dcnr.model.recipe.conversion import exactly
 from dcnr.model.recipe.dataset import Column, Manifest, Shard, Split, kept_name, shard_key
 
@@ -90,7 +89,7 @@ async def converted(data: DataCalls, manifest: Manifest, plan: Manifest, on_prog
 async def _shard(data: DataCalls, shard: Shard, old: Column, new: Column) -> Shard:
     """Download a shard of a dataset column, convert it to the dtype of ``new``, and upload it. Returns the new shard."""
     made = await asyncio.to_thread(_bytes, await data.get_dataset_object(shard_key(shard.sha256)), old, new)
-    sha256 = Sha256(hashlib.sha256(made).hexdigest())
+    sha256 = sha256_of(made)
     await data.put_dataset_object(shard_key(sha256), made)
     return replace(shard, sha256=sha256)
 

@@ -18,7 +18,7 @@ from dcnr.client.run import AsyncRun
 from dcnr.client.weights import AsyncWeights
 from dcnr.community.people.provenance import describe_unchecked
 from dcnr.errors import NotFound, ProtocolError, Refused, UnknownName, UsageError
-from dcnr.ids import Sha256, VNodeId
+from dcnr.ids import Sha256, VNodeId, sha256_of
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.model import Model
@@ -119,7 +119,7 @@ class ReleaseRequests(Requests):
         if pretrained.tokenizer:
             tokenizer = TokenizerRef(
                 kind="file",
-                sha256=Sha256(hashlib.sha256(pretrained.tokenizer).hexdigest()),
+                sha256=sha256_of(pretrained.tokenizer),
                 # A model may have more tokens than its tokenizer, which must not be drawn.
                 vocab=(await asyncio.to_thread(self._toolkit.load_tokenizer, pretrained.tokenizer)).vocab,
             )

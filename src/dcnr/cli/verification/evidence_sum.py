@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Mapping
 from dataclasses import replace
 
@@ -11,7 +10,7 @@ from dcnr.cli.verification.kernels import adopt, all_cores
 from dcnr.community.trust.sums import GPU_CLASS, WrongSum, signable
 from dcnr.community.trust.tolerance import may_be_rounding
 from dcnr.errors import ComputeError
-from dcnr.ids import SessionId, Sha256
+from dcnr.ids import SessionId, Sha256, sha256_of
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.pnode.data_parallel import tasks
@@ -35,7 +34,7 @@ class _Objects:
 
     def write(self, session: SessionId, data: Content) -> Sha256:
         content = b"".join(pieces(data))
-        sha256 = Sha256(hashlib.sha256(content).hexdigest())
+        sha256 = sha256_of(content)
         self._written[sha256] = content
         return sha256
 

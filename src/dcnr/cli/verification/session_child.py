@@ -5,7 +5,6 @@ It is a separate process, because the number of threads changes bits and must be
 
 from __future__ import annotations
 
-import hashlib
 import json
 import math
 import sys
@@ -21,7 +20,7 @@ from dcnr.client.wiring import connect
 from dcnr.community.trust.on_demand import OnDemand
 from dcnr.community.trust.recomputation import state_file
 from dcnr.errors import Refused
-from dcnr.ids import VNodeId
+from dcnr.ids import VNodeId, sha256_of
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.int8_base import INT8_CLASS
@@ -57,7 +56,7 @@ class NetworkRows:
 
 
 def _hashes(objects: Mapping[VNodeId, bytes]) -> dict[VNodeId, str]:
-    return {vnode: hashlib.sha256(data).hexdigest() for vnode, data in objects.items()}
+    return {vnode: sha256_of(data) for vnode, data in objects.items()}
 
 
 def _distance(model: Model, ours: Mapping[VNodeId, bytes], folder: Path, step: int) -> float:

@@ -5,7 +5,6 @@ The sibling modules ``worker`` (VersionRule, UpdateOnce), ``client`` (ClientView
 
 from __future__ import annotations
 
-import hashlib
 import json
 import math
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
@@ -23,7 +22,7 @@ from dcnr.devtools.sim.store import Store
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
 from dcnr.errors import ProtocolError
-from dcnr.ids import AUDIT, SERVING, SHARED, PeerId, SessionId, Sha256, VNodeId, is_temporary
+from dcnr.ids import AUDIT, SERVING, SHARED, PeerId, SessionId, Sha256, VNodeId, is_temporary, sha256_of
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.recipe.recipe import LORA_INT8, Recipe
 from dcnr.orchestrator.phase import Phase, allowed
@@ -532,10 +531,7 @@ class SessionChecker:
                 continue
             # A VNode that is never updated may have the object of the release with which the session began.
             released = () if vnode in self._oracle.kernels.updated else (releases.weights(self._oracle)[vnode],)
-            if (
-                stored.sha256 not in (hashlib.sha256(each).hexdigest() for each in (expected, *released))
-                or stored.version != version
-            ):
+            if stored.sha256 not in (sha256_of(each) for each in (expected, *released)) or stored.version != version:
                 self._parent.report_mismatch(f"state of {vnode} in base {base} is not the oracle's")
             key = (self.session, stored.sha256)
             holders = [p for p in self._world.processes if key in p.snapshots or key in p.guarded]
@@ -610,7 +606,7 @@ class SessionChecker:
             if frozen and key in self._store.objects:
                 raise Violation("Frozen", f"the session has stored the weights of {vnode} again")
             data = self._store.objects.get(weights_key(stored.sha256) if frozen else key)
-            if data is None or hashlib.sha256(data).hexdigest() != stored.sha256:
+            if data is None or sha256_of(data) != stored.sha256:
                 raise Violation("CheckpointAtomic", f"state of {vnode} in Commit({base.step}) is missing or damaged")
             version = self._oracle.version(vnode, base.step)
             expected = self._oracle.stored(vnode, base.step).to_bytes()

@@ -5,7 +5,6 @@ An object is a line of text that begins with its kind and says what it stands fo
 
 from __future__ import annotations
 
-import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from statistics import fmean
@@ -14,7 +13,7 @@ from typing import Any
 from dcnr.devtools.sim.compute import columns_read
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.worker import KernelError
-from dcnr.ids import SessionId, Sha256
+from dcnr.ids import SessionId, Sha256, sha256_of
 from dcnr.model.model import Model
 from dcnr.model.recipe.recipe import Recipe
 from dcnr.model.recipe.rows import microbatch_rows
@@ -217,7 +216,7 @@ class CostModelExecutor:
 
     def _write(self, session: SessionId, text: str) -> Sha256:
         data = text.encode()
-        sha256 = Sha256(hashlib.sha256(data).hexdigest())
+        sha256 = sha256_of(data)
         self._process.snapshots[session, sha256] = data
         return sha256
 

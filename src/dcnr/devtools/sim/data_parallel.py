@@ -7,7 +7,6 @@ it, which changes its hash and nothing else, as rounding would.
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -18,7 +17,7 @@ from dcnr.devtools.sim.compute import NAN, Digest, Oracle, State, columns_read, 
 from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import KernelError
-from dcnr.ids import SessionId, Sha256, VNodeId
+from dcnr.ids import SessionId, Sha256, VNodeId, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.pnode.audit.misbehaving import KINDS, Tampering, wrong_gradient
 from dcnr.pnode.data_parallel import tasks as t
@@ -143,7 +142,7 @@ class ModelExecutor:
         """Write a shard to the PNode's home. ``name`` is (kind, step, shard index, number of shards)."""
         assert 0 <= name[2] < name[3] <= SHARDS_MOST, name
         data = json_bytes({"name": name, "content": content} | ({"kernels": kernels} if kernels else {}))
-        sha256 = Sha256(hashlib.sha256(data).hexdigest())
+        sha256 = sha256_of(data)
         self._snapshots[t.shared(self.session), sha256] = data
         return t.Written(sha256=sha256, size_bytes=len(data))
 
@@ -215,7 +214,7 @@ class ModelExecutor:
         for vnode in vnodes:
             version, earlier = oracle.version(vnode, self.step), self._earlier().get(vnode, "")
             data = State(vnode=vnode, weights=self._weights[vnode], version=version, earlier=earlier).to_bytes()
-            sha256 = Sha256(hashlib.sha256(data).hexdigest())
+            sha256 = sha256_of(data)
             self._snapshots[self.session, sha256] = data
             written.append((vnode, sha256, len(data)))
         return t.StatesWritten(states=tuple(written))
@@ -357,7 +356,7 @@ def _version(step: int, weights: Mapping[VNodeId, Digest]) -> str:
 
 
 def _digest(content: Any) -> Sha256:
-    return Sha256(hashlib.sha256(json_bytes(content)).hexdigest())
+    return sha256_of(json_bytes(content))
 
 
 def _signed(shard: Mapping[str, Any]) -> Sha256:

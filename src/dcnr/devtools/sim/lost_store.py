@@ -6,7 +6,6 @@ State machines, mirroring and continuation are the real code. :mod:`dcnr.devtool
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import random
 from collections.abc import Sequence
 from dataclasses import replace
@@ -26,7 +25,7 @@ from dcnr.devtools.sim.store import DataService, Store, StoreEffects, StoreQuirk
 from dcnr.devtools.sim.store_port import AsyncStore
 from dcnr.devtools.sim.violation import Violation
 from dcnr.errors import Refused, StoreError
-from dcnr.ids import Sha256
+from dcnr.ids import sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.model.recipe.dataset import manifest_key, shard_key, tokenizer_key
 from dcnr.protocol import machine as e
@@ -221,7 +220,7 @@ class _LossScript:
     def _steps_without_losses(self) -> int:
         """Return the last step that no client can be told about, because its manifest was lost before the mirror copied it."""
         stored = (data for key, data in self.world.mirror.objects.items() if "/manifests/" in key)
-        copied = {Sha256(hashlib.sha256(data).hexdigest()): data for data in stored}
+        copied = {sha256_of(data): data for data in stored}
         manifests = (CheckpointManifest.from_bytes(data, sha256) for sha256, data in copied.items())
         return max((each.losses[0][0] - 1 for each in manifests if each.previous not in (None, *copied)), default=0)
 

@@ -21,7 +21,7 @@ from dcnr.community.membership.gossip import Gossip, Presence
 from dcnr.community.membership.identity import RECORD, PeerRecord, Signer, Verify, peer_of, sign
 from dcnr.community.trust.charter import Charter, Charters, id_of
 from dcnr.devtools.sim.wire import FRAMING_BYTES, wire_bytes
-from dcnr.ids import Incarnation, PeerId, Sha256
+from dcnr.ids import Incarnation, PeerId, sha256_of
 from dcnr.protocol import messages as m
 from dcnr.protocol.machine import Close, Dial, Effect, Instant, LinkDown, LinkUp, Persist, Received, Send
 
@@ -187,7 +187,7 @@ class SimulatedCommunity:
             sequence=1,
             role=role,
             addresses=(address,),
-            certificate=Sha256(hashlib.sha256(signer.key).hexdigest()),
+            certificate=sha256_of(signer.key),
             community=self.community.id,
         )
         out: list[Effect] = []

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Mapping
 from functools import reduce
 from typing import Any
@@ -13,7 +12,7 @@ from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.store import Store
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
-from dcnr.ids import SessionId
+from dcnr.ids import SessionId, sha256_of
 from dcnr.protocol.machine import Effect, Event, StoreCreate
 from dcnr.protocol.session.checkpoint import CheckpointManifest
 from dcnr.protocol.session.lineage import SUPERSEDED
@@ -155,7 +154,7 @@ class MirrorChecker(WorldChecker):
         if commit.step != oracle.recipe.steps or not _complete(objects, own[0], commit):
             raise Violation("CheckpointAtomic", f"the continued session ends with the commit of step {commit.step}")
         for vnode in oracle.kernels.stateful:
-            expected = hashlib.sha256(oracle.stored(vnode, commit.step).to_bytes()).hexdigest()
+            expected = sha256_of(oracle.stored(vnode, commit.step).to_bytes())
             if not any(expected in key for key in _states(objects, own[0], commit)):
                 raise Violation("Oracle", f"the last state of {vnode} is not the oracle's")
 

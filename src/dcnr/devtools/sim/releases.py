@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
 from dcnr.devtools.sim.compute import Oracle, State
-from dcnr.ids import Sha256
+from dcnr.ids import sha256_of
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.model import Model
@@ -35,7 +34,7 @@ def a_release(name: str, model: Model, objects: Mapping[str, bytes], tokenizer: 
         network_name=model.definition.name,
         rewrites=rewritten(model, TRAINING).rewrites,
         weights={
-            vnode: WeightsObject(sha256=Sha256(hashlib.sha256(data).hexdigest()), size_bytes=len(data))  # type: ignore[misc]
+            vnode: WeightsObject(sha256=sha256_of(data), size_bytes=len(data))  # type: ignore[misc]
             for vnode, data in objects.items()
         },
     )

@@ -3,7 +3,6 @@ and object sizes of a real model. Nothing is computed or checked, so that a thou
 
 from __future__ import annotations
 
-import hashlib
 import json
 import math
 from collections import Counter, deque
@@ -26,7 +25,7 @@ from dcnr.devtools.sim.run import capabilities_of, dataset
 from dcnr.devtools.sim.timeline import peer_id
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import KernelError
-from dcnr.ids import PeerId, Sha256
+from dcnr.ids import PeerId, sha256_of
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.model.recipe.dataset import Manifest, manifest_key, public_key
@@ -340,7 +339,7 @@ class ScaleWorld(Driver):
             self.store.objects |= community.members([process.peer])
         if self._setting.base_cached and self.now_us <= _JOINING_US:
             base = (data for data in self.store.objects.values() if data.startswith(BASE.encode()))
-            process.weights |= {Sha256(hashlib.sha256(data).hexdigest()): data for data in base}
+            process.weights |= {sha256_of(data): data for data in base}
         if self._setting.is_trusted(number):
             self._certified += 1
             self.store.objects |= community.certificates([process.peer], self._certified)

@@ -6,7 +6,6 @@ even if its caller has ended. Reads see everything durable; lists may be older.
 
 from __future__ import annotations
 
-import hashlib
 import json
 import random
 from collections.abc import Callable, Mapping
@@ -19,7 +18,7 @@ from dcnr.devtools.sim.network import Network
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.errors import Refused, StoreUnavailable
-from dcnr.ids import SessionId, Sha256
+from dcnr.ids import SessionId, Sha256, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.pnode.audit.misbehavior_names import MISLABELLED, WITHHELD
 from dcnr.protocol import machine as e
@@ -269,7 +268,7 @@ class StoreEffects:
                     result = await self._store.read(process, key)
                     if result is None:
                         damaged[key] = "missing"
-                    elif hashlib.sha256(result).hexdigest() != key.rsplit("/", 1)[-1].split(".", 1)[0]:
+                    elif sha256_of(result) != key.rsplit("/", 1)[-1].split(".", 1)[0]:
                         damaged[key] = "the hash of its bytes is wrong"
             case e.StoreCopy(pairs=pairs):
                 for source, target in pairs:
@@ -280,7 +279,7 @@ class StoreEffects:
                         await self._store.write(process, target, result)
             case e.StoreHashPieces(sha256=sha256):
                 result = await self._store.read(process, weights_key(sha256))
-                intact = result is not None and hashlib.sha256(result).hexdigest() == sha256
+                intact = result is not None and sha256_of(result) == sha256
                 pieces = cut(sha256, effect.size_bytes, effect.piece_bytes) if intact else ()
                 return e.PiecesHashed(id=id, digests=(sha256,) * len(pieces))
             case e.StoreWeights(source=source):
@@ -288,7 +287,7 @@ class StoreEffects:
                 if result is None:
                     return e.StoredWeights(id=id, sha256=Sha256(""), size_bytes=0, damaged=f"{source} is missing")
                 weights = json_bytes(json.loads(result) | {"version": 0})
-                sha256 = Sha256(hashlib.sha256(weights).hexdigest())
+                sha256 = sha256_of(weights)
                 await self._store.write(process, weights_key(sha256), weights)
                 return e.StoredWeights(id=id, sha256=sha256, size_bytes=len(weights))
         return e.StoreChecked(id=id, damaged=damaged)
@@ -474,7 +473,7 @@ class DataService:
             data = await self._store.read(service, object_key(session, sha256))
             if data is None:
                 return "no such object"
-            return data if hashlib.sha256(data).hexdigest() == sha256 else "the hash of the object is wrong"
+            return data if sha256_of(data) == sha256 else "the hash of the object is wrong"
 
         return serve
 
@@ -512,7 +511,7 @@ class DataService:
                 return _BROKEN
             key = object_key(session, sha256)
             existing = await self._store.write(service, key, data)
-            if existing is not None and hashlib.sha256(existing).hexdigest() != sha256:
+            if existing is not None and sha256_of(existing) != sha256:
                 # Replace a damaged object, which nothing can be using.
                 self._store.remove_damaged(key, existing)
                 return TransientFailure("the object was damaged")
@@ -537,7 +536,7 @@ class DataService:
             if not await self._carry(service, process, effect, data):
                 return _BROKEN
             sent(service)
-            intact = hashlib.sha256(data).hexdigest() == piece.sha256 and service.misbehave != MISLABELLED
+            intact = sha256_of(data) == piece.sha256 and service.misbehave != MISLABELLED
             return data if intact else "the hash of its bytes is wrong"
 
         self._call(process, effect, serve, end, once=bool(effect.address))

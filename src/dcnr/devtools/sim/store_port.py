@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.store import Callback, Store
 from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreUnavailable
-from dcnr.ids import Sha256
+from dcnr.ids import Sha256, sha256_of
 
 _ATTEMPTS = 3
 """Attempts per call, because the S3 backend also retries failed calls."""
@@ -39,7 +38,7 @@ class AsyncStore:
     async def create_from(self, key: str, chunks: AsyncIterator[bytes], sha256: Sha256) -> None:
         data = b"".join([chunk async for chunk in chunks])
         # The shards of the simulated dataset have no real bytes.
-        if hashlib.sha256(data).hexdigest() != sha256 and not key.startswith("datasets/shards/"):
+        if sha256_of(data) != sha256 and not key.startswith("datasets/shards/"):
             raise CorruptObject(key)
         await self.create(key, data)
 
@@ -56,7 +55,7 @@ class AsyncStore:
         return len(await self.get(key))
 
     async def sha256(self, key: str) -> Sha256:
-        return Sha256(hashlib.sha256(await self.get(key)).hexdigest())
+        return sha256_of(await self.get(key))
 
     async def signed_get(self, key: str, valid_s: float) -> None:
         """Return no presigned URL, because the simulated store has none."""

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter
 from typing import Any
 
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.store import DataService
 from dcnr.devtools.sim.timeline import Timeline
-from dcnr.ids import Sha256
+from dcnr.ids import Sha256, sha256_of
 from dcnr.protocol import machine as e
 from dcnr.protocol.session.pieces import Piece
 
@@ -56,7 +55,7 @@ class WeightCaches:
         """Completes an object. Each simulated piece carries the bytes of its whole object."""
         sha256, pieces = effect.sha256, process.pieces.pop(effect.sha256, {})
         size_bytes = sum(piece.size_bytes for piece in pieces)
-        hashes = {hashlib.sha256(data).hexdigest() for data in dict.fromkeys(pieces.values())}
+        hashes = {sha256_of(data) for data in dict.fromkeys(pieces.values())}
         if size_bytes != self._sizes[sha256] or hashes != {sha256}:
             self._world.post(
                 _DISK_US, process, e.TransferFailed(id=effect.id, reason="its pieces were damaged or deleted")

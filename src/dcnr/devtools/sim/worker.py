@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import math
 from collections.abc import Mapping, Sequence
@@ -14,7 +13,7 @@ from dcnr.community.trust.tolerance import SKETCH
 from dcnr.devtools.sim.compute import NAN, Digest, ForwardPass, Oracle, State
 from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.violation import Violation
-from dcnr.ids import Sha256, VNodeId
+from dcnr.ids import Sha256, VNodeId, sha256_of
 from dcnr.model.int8_memory import checkpoint_bytes, packed_bytes
 from dcnr.model.model import Segment
 from dcnr.model.recipe.recipe import Recipe, grad_scale
@@ -333,7 +332,7 @@ class Executor:
 
 def state_sha256(state: State) -> Sha256:
     """Return the hash of a state's serialized object."""
-    return Sha256(hashlib.sha256(state.to_bytes()).hexdigest())
+    return sha256_of(state.to_bytes())
 
 
 def _measures(tensors: tuple[TensorRef, ...]) -> tuple[TensorMeasure, ...]:

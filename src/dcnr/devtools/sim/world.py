@@ -5,7 +5,6 @@ A process can crash, restart as a new incarnation, be paused (then it receives a
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -21,7 +20,7 @@ from dcnr.devtools.sim.store import Columns, DataService
 from dcnr.devtools.sim.trace import brief
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import Executor, KernelError
-from dcnr.ids import SessionId, Sha256
+from dcnr.ids import SessionId, Sha256, sha256_of
 from dcnr.pnode.data_parallel import tasks
 from dcnr.protocol import machine as e
 
@@ -323,7 +322,7 @@ class World(Driver):
         assert isinstance(state, State)
         fails = (self.random.random() < 0.005 and self._disks_fail) or process.full
         data = state.to_bytes()
-        sha256 = Sha256(hashlib.sha256(data).hexdigest())
+        sha256 = sha256_of(data)
 
         def land() -> None:
             process.table.release(handle)
