@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from ipaddress import ip_address
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode, urlsplit
 
-from dcnr.community.membership.reachability import host_of, is_ip, join_address
+from dcnr.community.membership.reachability import host_of, join_address
+from dcnr.runtime.home.addresses import is_loopback
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import Status
@@ -36,12 +36,8 @@ def invite_addresses(
     all servers, also of one that is off.
     """
     names: list[str] = []
-    if own and not any(_is_loopback(host_of(address)) for address in own):
+    if own and not any(is_loopback(host_of(address)) for address in own):
         hosts = *(urlsplit(url).hostname or "" for url in servers), *(domain.name for domain in status.domains)
         names = [join_address(host, int(own[0].rpartition(":")[2])) for host in hosts]
     standbys = (address for standby in status.standbys for address in standby.direct)
     return tuple(dict.fromkeys((*(given or (*names, *own)), *standbys)))
-
-
-def _is_loopback(host: str) -> bool:
-    return host == "localhost" or (is_ip(host) and ip_address(host).is_loopback)

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import hashlib
 import hmac
-import ipaddress
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
@@ -27,6 +26,7 @@ from dcnr.gateway.errors import body, refusal
 from dcnr.gateway.monitoring import HEALTH, Metrics
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.gateway.routes import Callers, Route, admitted_callers, check_caller
+from dcnr.runtime.home.addresses import is_loopback
 
 _DOCUMENT_UPLOAD = "/api/v1/documents/upload"
 _UPLOADS_OPEN = 4
@@ -111,7 +111,7 @@ class Access:
         assert self.hosts is not None
         try:
             name = urlsplit(url).hostname or ""
-            return name in self.hosts or name == "localhost" or ipaddress.ip_address(name).is_loopback
+            return name in self.hosts or is_loopback(name)
         except ValueError:
             return False
 

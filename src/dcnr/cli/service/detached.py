@@ -7,14 +7,13 @@ import logging.handlers
 import os
 import shutil
 import subprocess
-import sys
 import threading
 import time
 from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
-from dcnr.base.platform import processes, waits
+from dcnr.base.platform import children, processes, waits
 from dcnr.base.platform.durable import open_file
 from dcnr.cli.service.definition import RESTART_S, STOP_S, THIS_VERSION, Service, load
 from dcnr.cli.show.output import EXIT_USAGE
@@ -56,16 +55,8 @@ class Detached:
         return named_user(service.file.parent)
 
     def log_command(self, service: Service, lines: int, follow: bool) -> list[str]:
-        file = str(service.file.with_name(LOG))
-        return [
-            sys.executable,
-            "-P",
-            "-m",
-            "dcnr.cli.service.tail",
-            file,
-            str(lines),
-            *(["--follow"] if follow else []),
-        ]
+        options = ["--follow"] if follow else []
+        return children.command("dcnr.cli.service.tail", service.file.with_name(LOG), lines, *options)
 
     def persist(self) -> str:
         return "No service manager is used, so it does not start by itself after a reboot: `dcnr service restart NAME` starts it."

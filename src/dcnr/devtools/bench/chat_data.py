@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import csv
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import psutil
 
+from dcnr.base.platform import children
 from dcnr.client.pretrained import pretrained
 from dcnr.devtools.bench.harness import Figure, Testbed, figure
 from dcnr.devtools.bench.processes import cpu_seconds, peak_bytes
@@ -69,7 +69,7 @@ def _write_examples(path: Path, rows: int) -> None:
 def _run(*arguments: str) -> tuple[float, int]:
     """Runs a ``dcnr`` command. Returns the CPU seconds and the sum of the peak memory of its processes, as last sampled."""
     usage: dict[int, tuple[float, int]] = {}
-    with psutil.Popen([sys.executable, "-P", "-m", "dcnr.cli.main", *arguments], stdout=subprocess.DEVNULL) as command:
+    with psutil.Popen(children.command("dcnr.cli.main", *arguments), stdout=subprocess.DEVNULL) as command:
         while command.poll() is None:
             with suppress(psutil.Error, OSError, ValueError):  # A process has just ended.
                 for process in (command, *command.children(recursive=True)):

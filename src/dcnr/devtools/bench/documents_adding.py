@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import psutil
 
+from dcnr.base.platform import children
 from dcnr.client.evaluation.documents import Questioner
 from dcnr.client.wiring import connect_async
 from dcnr.community.people.examples import RatedExample
@@ -68,17 +68,7 @@ def _added(count: int) -> tuple[dict[str, float], float]:
 
         servers = {"orchestrator": network.orchestrators[0].pid, "gateway": gateway.pid}
         before, children_s = {name: cpu_seconds([pid]) for name, pid in servers.items()}, _children_s()
-        command = [
-            sys.executable,
-            "-P",
-            "-m",
-            LocalNetwork.main,
-            "documents",
-            "add",
-            str(files),
-            "--network",
-            network.address,
-        ]
+        command = children.command(LocalNetwork.main, "documents", "add", files, "--network", network.address)
         environment = os.environ | {"XDG_STATE_HOME": str(bed.folder / "state")}
         subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=True)
         if (indexed := questioner.wait_for_index()["documents"]) != count + 1:
