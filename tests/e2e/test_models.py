@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -152,7 +152,7 @@ def test_an_unknown_model_is_downloaded_after_a_question(
     nobody = invoke(*command)
     assert nobody.exit_code == 2
     assert "--yes" in nobody.stderr
-    monkeypatch.setattr("dcnr.cli.hub.sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    monkeypatch.setattr("typer.testing._NamedTextIOWrapper.isatty", lambda self: self is sys.stdin)
     no = invoke(*command, typed="n\n")
     assert no.exit_code == 1
     assert "nothing was downloaded" in no.stderr

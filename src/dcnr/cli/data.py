@@ -39,6 +39,9 @@ _READERS = {
 SHOWN_COLUMNS = 20
 """Maximum number of dataset columns that ``dcnr data show`` lists."""
 
+DatasetArgument = Annotated[
+    str, typer.Argument(help="A handle, the beginning of one, or a name (then the newest of that name).")
+]
 app = typer.Typer(
     help="Add, list, show, export, publish and delete datasets. Files are read and tokenized on this machine, then uploaded.",
     no_args_is_help=True,
@@ -322,13 +325,7 @@ app.command("export")(data_export.export)
 
 
 @app.command("publish")
-def publish(
-    name: Annotated[
-        str, typer.Argument(help="A handle, the beginning of one, or a name (then the newest of that name).")
-    ],
-    network: NetworkOption = None,
-    json: JsonOption = False,
-) -> None:
+def publish(name: DatasetArgument, network: NetworkOption = None, json: JsonOption = False) -> None:
     """Let every admitted machine read a dataset, as --public does.
 
     Guests' machines join its running sessions. Only deleting the dataset takes that back.
@@ -339,13 +336,7 @@ def publish(
 
 
 @app.command("delete")
-def delete(
-    name: Annotated[
-        str, typer.Argument(help="A handle, the beginning of one, or a name (then the newest of that name).")
-    ],
-    network: NetworkOption = None,
-    json: JsonOption = False,
-) -> None:
+def delete(name: DatasetArgument, network: NetworkOption = None, json: JsonOption = False) -> None:
     """Delete a dataset and its files in the store. Refused while an unfinished session uses it."""
     with open_client(network) as net:
         dataset = net.delete_data(name)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Annotated
@@ -12,9 +11,9 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.examples import tell_corrections
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import EXIT_FAILURE, agrees, print_json, print_table, say, warn
+from dcnr.cli.show.output import confirm_or_exit, print_json, print_table, say, warn
 from dcnr.community.people.directory import BEGUN
-from dcnr.errors import Unavailable, UsageError
+from dcnr.errors import Unavailable
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -57,7 +56,7 @@ def erase(
             _show(plan)
         plan.check((*plan.documents, *plan.datasets))
         if not yes:
-            _ask(plan)
+            confirm_or_exit(f"Erase {plan.name}? This cannot be undone.", "an erasure", "nothing was erased")
         done, statuses = net.erase_person(plan), None
         tell_corrections(net)
         with suppress(Unavailable):
@@ -114,11 +113,3 @@ def _show_list(title: str, lines: list[str]) -> None:
     if lines:
         for line in (title, *(f"  - {line}" for line in lines)):
             say(line)
-
-
-def _ask(plan: Plan) -> None:
-    if not sys.stdin.isatty():
-        raise UsageError("an erasure needs --yes where nobody can be asked")
-    if not agrees(f"Erase {plan.name}? This cannot be undone."):
-        warn("nothing was erased")
-        raise typer.Exit(EXIT_FAILURE)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -14,7 +13,7 @@ from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
 from dcnr.cli.release import release_facts, warn_of_old_import
-from dcnr.cli.show.output import EXIT_FAILURE, agrees, number, print_result, print_understood, size, warn
+from dcnr.cli.show.output import confirm_or_exit, number, print_result, print_understood, size, warn
 from dcnr.errors import Unavailable, UnknownName, UsageError
 from dcnr.model.graph import Definition
 
@@ -373,13 +372,8 @@ def _remark(pretrained: Folder) -> None:
 
 def ask(question: str, yes: bool) -> None:
     """Asks for confirmation unless ``yes``, and exits if it is declined. Raises :class:`UsageError` without a terminal."""
-    if yes:
-        return
-    if not sys.stdin.isatty():
-        raise UsageError("a download needs --yes where nobody can be asked")
-    if not agrees(question):
-        warn("nothing was downloaded")
-        raise typer.Exit(EXIT_FAILURE)
+    if not yes:
+        confirm_or_exit(question, "a download", "nothing was downloaded")
 
 
 def _facts(on_hub: OnHub, left: int, definition: Definition, net: Client) -> dict[str, str]:

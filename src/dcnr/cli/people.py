@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Annotated
 from urllib.parse import urlsplit
 
@@ -17,8 +16,7 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.invitations import print_invitations, print_qr_code, unconfirmed_warnings
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import (
-    EXIT_FAILURE,
-    agrees,
+    confirm_or_exit,
     moment,
     number,
     print_fields,
@@ -164,11 +162,7 @@ def _agreed(waiting: list[str], *, yes: bool) -> list[str]:
         warn("Nobody waits for confirmation.")
     elif not yes:
         warn(f"Waiting: {', '.join(waiting)}")
-        if not sys.stdin.isatty():
-            raise UsageError("--all needs --yes where nobody can be asked")
-        if not agrees(f"Let {_people(len(waiting))} read all documents?"):
-            warn("nobody was confirmed")
-            raise typer.Exit(EXIT_FAILURE)
+        confirm_or_exit(f"Let {_people(len(waiting))} read all documents?", "--all", "nobody was confirmed")
     return waiting
 
 

@@ -20,7 +20,7 @@ from dcnr.base.platform import files, machine
 from dcnr.base.platform.shell import quote
 from dcnr.cli.connection import find_network, open_client, running_networks
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, print_json, printable, say, size
+from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, print_json, print_result, printable, say, size
 from dcnr.errors import ComputeError, DCNRError, StoreError, UsageError
 from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.pnode.process.options import REACHABILITY
@@ -395,10 +395,7 @@ def _device(device: str, json: bool) -> None:
     from dcnr.runtime.local.devices import check_device
 
     report = device_report(check_device(device))
-    if json:
-        print_json(report)
-    else:
-        say(dumps(report, indent=1))
+    print_result(json, report, dumps(report, indent=1))
     if not report["passed"]:
         raise typer.Exit(EXIT_FAILURE)
 

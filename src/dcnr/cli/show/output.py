@@ -74,6 +74,18 @@ def agrees(question: str) -> bool:
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
+def confirm_or_exit(question: str, action: str, declined: str) -> None:
+    """Asks for consent to ``action``, and exits with the message ``declined`` if the user refuses it.
+
+    Raises :class:`UsageError` without a terminal.
+    """
+    if not sys.stdin.isatty():
+        raise UsageError(f"{action} needs --yes where nobody can be asked")
+    if not agrees(question):
+        warn(declined)
+        raise typer.Exit(EXIT_FAILURE)
+
+
 def say_generated(text: str) -> None:
     """Prints generated text on standard output without control characters. A file or pipe also gets CR and form feeds."""
     sys.stdout.write(strip_controls(text, keep="" if sys.stdout.isatty() else "\r\f"))
