@@ -14,7 +14,7 @@ import pytest
 
 from dcnr.base.limits import Limits
 from dcnr.client.connect import AsyncClient
-from dcnr.client.inference import Answers
+from dcnr.client.inference import Answers, choose_generator
 from dcnr.client.replicas import analysed, expected_context
 from dcnr.community.trust.readers import TRUSTED_DATA
 from dcnr.compute.completions.outputs import TokenChunk
@@ -484,7 +484,7 @@ async def test_a_lost_answer_does_not_go_on_with_another_tokenizer() -> None:
 async def test_the_reason_is_told_when_nobody_can_answer() -> None:
     network = Network(reason="1 PNode: paused")
     async with network.client() as client, client.answers("it") as answers:
-        assert not await answers.fits(10)
+        assert await choose_generator(answers, tokens=10) is None
         with pytest.raises(Unavailable, match="'it': 1 PNode: paused"):
             await ask(answers)
         question = asyncio.create_task(ask(answers))
@@ -492,8 +492,8 @@ async def test_the_reason_is_told_when_nobody_can_answer() -> None:
             await asyncio.sleep(0)
         network.tell(replica("a"))
         assert len(tokens(await question)) == 8
-        assert await answers.fits(40)
-        assert not await answers.fits(41)
+        assert await choose_generator(answers, tokens=40) is not None
+        assert await choose_generator(answers, tokens=41) is None
 
 
 async def test_a_model_that_fits_nowhere_is_not_waited_for() -> None:

@@ -96,10 +96,6 @@ class Answers:
         """The subscription to the model's replicas."""
         return self._replicas
 
-    async def fits(self, tokens: int) -> bool:
-        """Whether KV-cached replicas can generate a sequence of this many tokens: see :func:`choose_generator`."""
-        return await choose_generator(self, tokens=tokens) is not None
-
     async def stream(
         self,
         prompt: Sequence[int],

@@ -69,7 +69,6 @@ class ModelExecutor:
         self._not_finite = not_finite
         self.session = SessionId("")
         self._oracle: Oracle | None = None
-        self._updates = False
         self.step = 0
         self._weights: dict[VNodeId, Digest] = {}
         self._steps: dict[int, _StepGradients] = {}
@@ -176,7 +175,7 @@ class ModelExecutor:
     def _open(self, task: t.Open) -> t.Opened:
         recipe = Record.from_bytes(task.record.encode()).recipe
         oracle = self._oracle = self._oracles[recipe.seed]
-        self.session, self._updates = task.session, task.updates
+        self.session = task.session
         if recipe.int8_base:  # Its kernels are the same on every CPU.
             self._kernels = self._gpu = ""
         if unnamed := oracle.model.frozen.difference(dict(task.states)):

@@ -101,7 +101,6 @@ class GossipPeer:
     idle: int = 0
     """Number of the peer's links to other PNodes, which exist only for gossip."""
     sent_bytes: int = 0
-    received_bytes: int = 0
     home: dict[str, bytes] = field(default_factory=dict)
     noticed_s: dict[PeerId, float] = field(default_factory=dict)
     """Seconds that each orchestrator took to detect this peer's death."""
@@ -311,7 +310,6 @@ class SimulatedCommunity:
         # Keepalives on the links that exist only for gossip.
         alive = int(peer.idle * FRAMING_BYTES * self.limits.gossip_interval_s / self.limits.heartbeat_interval_s)
         peer.sent_bytes += alive
-        peer.received_bytes += alive
         if peer.hostile:
             self._do_harm(peer)
         self._perform(peer)
@@ -337,16 +335,14 @@ class SimulatedCommunity:
         other = peer.links.get(target)
         if other is None:
             return
-        size = wire_bytes(message)
         self.messages += 1
-        peer.sent_bytes += size
+        peer.sent_bytes += wire_bytes(message)
         if self.random.random() >= self.loss and peer.side == other.side:
             delay_s = self._latency() + (self.random.random() * SLOW_S if peer.slow or other.slow else 0.0)
-            self.after(delay_s, self._deliver, other, peer, message, size)
+            self.after(delay_s, self._deliver, other, peer, message)
 
-    def _deliver(self, peer: GossipPeer, source: GossipPeer, message: m.Message, size: int) -> None:
+    def _deliver(self, peer: GossipPeer, source: GossipPeer, message: m.Message) -> None:
         if peer.alive and peer.links.get(source.id) is source:
-            peer.received_bytes += size
             if peer.hostile and not source.hostile and isinstance(message, m.PeerRecords):
                 self._stolen += message.records  # Hostile peers share what any of them has seen.
                 del self._stolen[:-1000]
@@ -376,7 +372,6 @@ class SimulatedCommunity:
             if not (one.orchestrates or two.orchestrates):
                 one.idle += 1
                 one.sent_bytes += DIAL_BYTES
-                one.received_bytes += DIAL_BYTES
             up = LinkUp(peer=two.id, incarnation=two.record.incarnation, role=two.record.role, address=address)
             one.gossip.handle(Instant(self.now), up)
         self._perform(peer)
