@@ -303,17 +303,12 @@ class AdapterFolder:
             for (adapter, target), rows in module.parts.items():
                 # Ranks and layers that the file lacks get B = 0 and a random A, like a new adapter, so that they can be trained further.
                 seed, columns = zlib.crc32(f"{match.family.prefix}.{name} {target}".encode()), len(module.columns)
-                a = (
-                    np.random.RandomState(seed)
-                    .uniform(-(columns**-0.5), columns**-0.5, (rank, columns))
-                    .astype(np.float32)
-                )
+                bound = columns**-0.5
+                a = np.random.RandomState(seed).uniform(-bound, bound, (rank, columns)).astype(np.float32)
                 b = np.zeros((rank, len(rows)), np.float32)
                 if (pair := pairs.get((adapter, target))) is not None:
-                    a[: len(pair.a), module.columns], b[: len(pair.b)] = (
-                        pair.a,
-                        pair.b * np.float32(pair.scale * rank / alpha),
-                    )
+                    a[: len(pair.a), module.columns] = pair.a
+                    b[: len(pair.b)] = pair.b * np.float32(pair.scale * rank / alpha)
                 adapters.setdefault(adapter, {}).update({f"{target}.a": a, f"{target}.b": b})
         parameters = sum(array.size for own in adapters.values() for array in own.values())
         tokenizer, generation = self._tokenizer(base, tokenizer, match)

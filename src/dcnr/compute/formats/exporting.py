@@ -189,7 +189,7 @@ def match_family(model: Model, tokenizer: bytes) -> FamilyMatch:
     """Find the ``transformers`` family as which a model and its tokenizer can be exported. Raises :class:`InvalidNetwork` if none fits."""
     actual = described(model)
     context = model.definition.inputs[0].shape[0]
-    nearest: tuple[tuple[bool, int, int], Family, dict[str, Any], DecoderSpec, list[str]] | None = None
+    candidates: list[tuple[tuple[bool, int, int], Family, dict[str, Any], DecoderSpec, list[str]]] = []
     for family in sorted(_EXPORTED.values(), key=lambda family: not family.is_typical(actual)):
         config = family.write(actual)
         try:
@@ -204,10 +204,8 @@ def match_family(model: Model, tokenizer: bytes) -> FamilyMatch:
         added = sum(getattr(written, bias) and not getattr(actual, bias) for bias in _BIASES)
         # A family that refuses its config has at least one difference, but may have any number.
         distance = (written is actual, len(differences), added)
-        if nearest is None or distance < nearest[0]:
-            nearest = (distance, family, config, written, differences)
-    assert nearest is not None
-    _, family, config, written, differences = nearest
+        candidates.append((distance, family, config, written, differences))
+    _, family, config, written, differences = min(candidates, key=lambda candidate: candidate[0])
     try:
         nodes = matched(model, analyse(build(actual, model.definition.name, context).definition()))
     except InvalidNetwork as error:

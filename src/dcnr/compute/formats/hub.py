@@ -230,11 +230,8 @@ def _on_hub(name: str, revision: str, tag: str, *, is_downloaded: bool) -> OnHub
         )
     licence = info.card_data.get("license") if info.card_data else None
     # A tokenizer of another format is only downloaded for the user to convert it.
-    needed = (
-        DESCRIPTION
-        if TOKENIZER in files or _weights(files) == [ADAPTER_WEIGHTS]
-        else DESCRIPTION.union(OTHER_TOKENIZERS)
-    )
+    needs_no_other = TOKENIZER in files or _weights(files) == [ADAPTER_WEIGHTS]
+    needed = DESCRIPTION if needs_no_other else DESCRIPTION.union(OTHER_TOKENIZERS)
     model = OnHub(
         name=name,
         revision=commit,
@@ -313,11 +310,9 @@ def _in_cache(name: str, revision: str, tag: str) -> OnHub:
     folders.sort(key=lambda one: one.name != exact.name)
     found = next(filter(hub_cache.name_of, folders), None)
     folder = None if found is None else hub_cache.snapshot(found, revision)
-    files = (
-        []
-        if folder is None
-        else [path.relative_to(folder).as_posix() for path in sorted(folder.rglob("*")) if path.is_file()]
-    )
+    files: list[str] = []
+    if folder is not None:
+        files = [path.relative_to(folder).as_posix() for path in sorted(folder.rglob("*")) if path.is_file()]
     ggufs = _ggufs(f"the cache of {name}", files, tag) if files else []
     weights = ggufs or _weights(files)
     if found is None or folder is None or not weights:

@@ -80,10 +80,8 @@ class Folder(ModelDescription):
         """Like :meth:`weights`, but large tensors that need no conversion stay in their mapped files until they are sliced."""
         for vnode in dict.fromkeys(tensor.vnode for tensor in self._tensors):
             header, arrays = _serialized(self.parameters_of(vnode))
-            yield (
-                vnode,
-                LazyObject(header, ((rows.nbytes, rows.tobytes) for array in arrays for rows in row_chunks(array))),
-            )
+            pieces = ((rows.nbytes, rows.tobytes) for array in arrays for rows in row_chunks(array))
+            yield vnode, LazyObject(header, pieces)
             del arrays  # Converted experts can take gigabytes, which the next VNode needs.
 
     def object_of(self, vnode: VNodeId) -> bytes:

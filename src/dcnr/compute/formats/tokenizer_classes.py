@@ -98,9 +98,5 @@ def _pipeline(name: str, settings: Mapping[str, Any]) -> tuple[list[Any], list[A
         words = {"type": "Split", "pattern": {"String": " "}, "behavior": "MergedWithPrevious", "invert": False}
         return [{"type": "Replace", "pattern": {"String": " "}, "content": SPACE}], [words], decoder
     scheme = "never" if not prefixed else "always" if settings.get("legacy") else "first"
-    strip = [STRIP_SPACE] if prefixed else []
-    return (
-        [],
-        [{"type": "Metaspace", "replacement": SPACE, "prepend_scheme": scheme, "split": False}],
-        [*decoder, *strip],
-    )
+    metaspace = {"type": "Metaspace", "replacement": SPACE, "prepend_scheme": scheme, "split": False}
+    return [], [metaspace], [*decoder, STRIP_SPACE] if prefixed else decoder

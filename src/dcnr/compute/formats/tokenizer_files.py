@@ -126,11 +126,9 @@ def _compact(document: Mapping[str, Any]) -> bytes:
 def _read_settings(folder: Path) -> dict[str, Any]:
     """Read ``tokenizer_config.json``; in older folders, without ``added_tokens_decoder``, also ``special_tokens_map.json``."""
     settings = read_optional(file_in(folder, TOKENIZER_CONFIG))
-    return (
-        settings
-        if "added_tokens_decoder" in settings
-        else settings | read_optional(file_in(folder, "special_tokens_map.json"))
-    )
+    if "added_tokens_decoder" in settings:
+        return settings
+    return settings | read_optional(file_in(folder, "special_tokens_map.json"))
 
 
 def _tokens_of(settings: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any], list[Any]]:

@@ -90,7 +90,4 @@ def _installation_in(prefix: Path) -> Installation | str:
 
 
 def _first(prefix: Path, folders: Sequence[str], name: str) -> Path | None:
-    for folder in folders:
-        for path in sorted(prefix.glob(f"{folder}/{name}")):
-            return path
-    return None
+    return next((path for folder in folders for path in sorted(prefix.glob(f"{folder}/{name}"))), None)

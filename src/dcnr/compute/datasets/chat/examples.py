@@ -236,11 +236,8 @@ def _added(prompt: _Rendering, whole: _Rendering) -> str | None:
 
 def _append(examples: list[Example], new: Example) -> None:
     """Adds the example of a conversation's next answer, in place of the last one if its prompt begins with that."""
-    if (
-        examples
-        and new.tokens[: (shared := len(examples[-1].tokens))] == examples[-1].tokens
-        and not new.mask[shared - 1]
-    ):
+    shared = len(examples[-1].tokens) if examples else 0
+    if examples and new.tokens[:shared] == examples[-1].tokens and not new.mask[shared - 1]:
         new = Example(tokens=new.tokens, mask=examples.pop().mask + new.mask[shared:])
     examples.append(new)
 

@@ -102,7 +102,8 @@ class RecordFile:
         if not is_unicode(encoding):
             self.remarks.append(encoding_note(encoding))
         with open_text(self.path, encoding) as file:
-            texts = self._noting_beginning(iter(partial(file.read, READ_CHARACTERS), ""))
+            self.beginning = file.read(READ_CHARACTERS)
+            texts = chain([self.beginning], iter(partial(file.read, READ_CHARACTERS), ""))
             item = previous = 0
             for line, value in json_records.records(self.path, texts, RECORD_BYTES_MOST, DECODER):
                 for record in self._unwrapped(value) if not item else [value]:
@@ -117,11 +118,6 @@ class RecordFile:
                             "prompt and a completion"
                         )
                     yield place, record
-
-    def _noting_beginning(self, texts: Iterator[str]) -> Iterator[str]:
-        for text in texts:
-            self.beginning = self.beginning or text
-            yield text
 
     def _unwrapped(self, value: object) -> list[Any]:
         """Returns the records inside an object such as ``{"version": 1, "data": [...]}``, or else the value as the only one."""

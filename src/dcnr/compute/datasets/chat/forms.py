@@ -265,11 +265,8 @@ def _list(value: object, name: str, expected: str) -> list[Any]:
         try:
             value = DECODER.decode(value)
         except (ValueError, RecursionError) as error:
-            reason = (
-                "write it with `json.dumps`, not as Python prints it"
-                if "{'" in value[:9] or "['" in value[:9]
-                else error
-            )
+            is_python = "{'" in value[:9] or "['" in value[:9]
+            reason = "write it with `json.dumps`, not as Python prints it" if is_python else error
             raise InvalidData(f"found {excerpt(value)} in {name!r}, expected {expected} in JSON: {reason}") from error
     if not isinstance(value, list):
         raise InvalidData(f"found {excerpt(value)} in {name!r}, expected {expected}")

@@ -44,7 +44,7 @@ def splits(folder: str, names: Sequence[str], *, selected: bool = False) -> Spli
 
     Raises :class:`InvalidData` for a missing shard, unless the user has ``selected`` the files; :class:`UsageError` for several datasets.
     """
-    data = sorted(name for name in names if _is_data(name))
+    data = sorted(name for name in names if is_data(PurePosixPath(name.lower())) and not is_note(name))
     # Beside other data, JSON files describe them.
     data = data or sorted(name for name in names if name.lower().endswith(".json") and not is_note(name))
     kinds = {kind_of(PurePosixPath(name)) for name in data}
@@ -93,11 +93,6 @@ def _split_of(path: PurePosixPath) -> tuple[str, str]:
         named = {_SPLITS[word] for word in re.findall("[a-z]+", stem) if word in _SPLITS and word != "data"}
         split = named.pop() if len(named) == 1 else ""
     return split, str(path.parent)
-
-
-def _is_data(name: str) -> bool:
-    path = PurePosixPath(name.lower())
-    return is_data(path) and not is_note(name)
 
 
 def is_note(name: str) -> bool:

@@ -97,9 +97,7 @@ class RemoteTables:
         """Returns a shard from the cache, or builds it. Releases ``lock`` at the end."""
         try:
             data = await asyncio.to_thread(self._kept.read, sha256, 0, None)
-            if data is None:
-                data = await self._build(manifest, sha256)
-            return data
+            return await self._build(manifest, sha256) if data is None else data
         finally:
             lock.release()
 

@@ -54,9 +54,8 @@ def alike(labels: Iterable[str]) -> str:
     """Lists the labels that differ only in case, width, spaces or final periods, and may mean one class; '' = none."""
     by_spelling: dict[str, list[str]] = {}
     for label in labels:
-        by_spelling.setdefault("".join(unicodedata.normalize("NFKC", label).casefold().split()).rstrip("."), []).append(
-            label
-        )
+        spelling = "".join(unicodedata.normalize("NFKC", label).casefold().split()).rstrip(".")
+        by_spelling.setdefault(spelling, []).append(label)
     groups = [" and ".join(map(repr, group)) for group in by_spelling.values() if len(group) > 1]
     more = f", and {len(groups) - SHOWN_GROUPS:,} other groups" if len(groups) > SHOWN_GROUPS else ""
     return f"{', '.join(groups[:SHOWN_GROUPS])}{more}" if groups else ""

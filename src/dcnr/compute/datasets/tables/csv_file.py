@@ -54,7 +54,10 @@ def read_csv(path: Path, options: TableOptions) -> Contents:
             dialect = replace(dialect, decimal=options.decimal, certain=True)
         while True:
             try:
-                return _read(path, dialect, options)
+                groups = _grouped(path, dialect, options.classes)
+                columns = _columns(path, dialect, groups, options)
+                remark = _read_lines(path, dialect, columns)
+                return _contents(path, dialect, groups, columns, options, remark)
             except AnotherDialect as correction:
                 dialect = replace(dialect, **correction.changes)
     except UnicodeDecodeError as error:
@@ -73,13 +76,6 @@ def _invalid_line(path: Path) -> str:
 def names_in(path: Path, classes: Collection[str]) -> tuple[str, ...]:
     """Returns the column names of a csv file. Raises :class:`InvalidData` if it has no header, and :class:`UnicodeDecodeError`."""
     return tuple(filter(None, _grouped(path, dialect_of(path), classes)))
-
-
-def _read(path: Path, dialect: Dialect, options: TableOptions) -> Contents:
-    groups = _grouped(path, dialect, options.classes)
-    columns = _columns(path, dialect, groups, options)
-    remark = _read_lines(path, dialect, columns)
-    return _contents(path, dialect, groups, columns, options, remark)
 
 
 def _grouped(path: Path, dialect: Dialect, classes: Collection[str]) -> dict[str, list[int]]:

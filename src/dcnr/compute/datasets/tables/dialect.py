@@ -6,7 +6,7 @@ import csv
 import re
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from importlib.util import find_spec, module_from_spec
@@ -196,13 +196,11 @@ def are_unquoted_rows(lines: Iterator[str], separator: str) -> bool:
 def _rows(lines: Sequence[str], separator: str) -> list[Row]:
     reader = rows_of(lines, separator)
     rows: list[Row] = []
-    try:
+    with suppress(CsvError):  # The reader of the complete file reports it with its line.
         for row in reader:
             cells = [cell.strip() for cell in row]
             if any(cells):
                 rows.append((reader.line_num, cells))
-    except CsvError:
-        pass  # The reader of the complete file reports it with its line.
     return rows
 
 

@@ -117,8 +117,6 @@ def _all_contents(files: Sequence[Path], options: TableOptions) -> dict[Path, Co
         try:
             by_path[path] = _contents(path, options)
         except UnclearNumber as error:
-            if len(files) == 1:
-                raise
             unclear[path] = error
     marks = {content.decimal for content in by_path.values() if content.decimal}
     mark = marks.pop() if len(marks) == 1 else ""
@@ -126,10 +124,9 @@ def _all_contents(files: Sequence[Path], options: TableOptions) -> dict[Path, Co
         if not mark:
             raise problem
         by_path[path] = _contents(path, replace(options, decimal=mark))
-    if mark:
-        for path, content in by_path.items():
-            if content.unclear_mark and content.unclear_mark != mark:
-                by_path[path] = _contents(path, replace(options, decimal=mark))
+    for path, content in by_path.items():
+        if mark and content.unclear_mark not in ("", mark):
+            by_path[path] = _contents(path, replace(options, decimal=mark))
     return by_path
 
 
@@ -234,7 +231,7 @@ def complete(path: Path, name: str, series: Series, options: TableOptions) -> Se
         if options.missing != "refuse":
             values = np.where(nan, values.dtype.type(0), values)
             missing = rows if missing is None else rows | missing
-        elif name not in options.dtypes or options.dtypes[name] != "int64":
+        elif options.dtypes.get(name) != "int64":
             first = "NaN" if np.isnan(values[nan][0]) else values[nan][0]
             raise InvalidData(f"{path}: column {name!r}: found {first} in row {rows.argmax() + 1}: {MISSING_REMEDY}")
     if name in options.dtypes:
@@ -267,22 +264,17 @@ def _joined(
                 place = {label: number for number, label in enumerate(labels[name])}
                 numbers = np.array([place[label] for label in series.labels] or [0], dtype=np.int64)
                 values = numbers[np.asarray(values, dtype=np.int64)]
-                series = replace(series, values=values)
             elif name in dtypes:
                 values = _as_common(path, name, values, dtypes[name])
-                series = replace(series, values=values)
             before = parts.setdefault(name, [])
             if before and (before[0].values.dtype, before[0].values.shape[1:]) != (values.dtype, values.shape[1:]):
-                hint = (
-                    f" (`dcnr data add --dtype {quote(f'{name}=float64')}` converts all)"
-                    if before[0].values.shape[1:] == values.shape[1:]
-                    else ""
-                )
+                same_shape = before[0].values.shape[1:] == values.shape[1:]
+                hint = f" (`dcnr data add --dtype {quote(f'{name}=float64')}` converts all)" if same_shape else ""
                 raise InvalidData(
                     f"{path}: column {name!r}: found {values.dtype} {list(values.shape[1:])}, expected "
                     f"{before[0].values.dtype} {list(before[0].values.shape[1:])} as in the files before it{hint}"
                 )
-            before.append(series)
+            before.append(replace(series, values=values))
     text = {name: value for found in contents for name, value in found.text.items()}
     if not parts:
         raise InvalidData(f"{files[0]}: no column with values is selected, found {listed(contents[0].names)}")

@@ -106,16 +106,13 @@ def prepare_columns(
         ignored=tuple(entry for entry in ignored if entry is not None),
         classes=tuple(Classes(column=key, labels=tuple(actual)) for key, actual in sorted((labels or {}).items())),
     )
+    more_classes = len(manifest.classes) - SHOWN_CLASSES
     understood = {
         "kind": "table",
         **(notes or {}),
         "columns": _shown_columns(columns),
         **{f"classes of {entry.column}": shown_labels(entry.labels) for entry in manifest.classes[:SHOWN_CLASSES]},
-        **(
-            {"more classes": f"in {more:,} other columns"}
-            if (more := len(manifest.classes) - SHOWN_CLASSES) > 0
-            else {}
-        ),
+        **({"more classes": f"in {more_classes:,} other columns"} if more_classes > 0 else {}),
         "split": f"{splits[0].count:,} rows for training, {splits[1].count:,} for validation",
         "first row": listed(f"{key} = {_shown_value(value[0])}" for key, value in train.items()),
     }
@@ -216,11 +213,8 @@ def table_of(arrays: Mapping[str, ArrayLike], options: TableOptions) -> Table:
             series[name] = labelled(f"column {name!r}", labels, options.missing)
         elif options.reads(name):
             series[name] = complete(Path("arrays"), name, Series(values=column_array(name, given)), options)
-    return joined(
-        [[Path("arrays")]],
-        [[Contents(series=series, names=tuple(named), notes=tuple(index_notes(named, options)))]],
-        options,
-    )[0]
+    contents = Contents(series=series, names=tuple(named), notes=tuple(index_notes(named, options)))
+    return joined([[Path("arrays")]], [[contents]], options)[0]
 
 
 def _ignored(column: str, sides: Sequence[Side], objects: dict[str, bytes]) -> Ignored | None:

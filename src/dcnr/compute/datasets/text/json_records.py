@@ -51,13 +51,11 @@ def _json_lines(path: Path, lines: Iterator[str], decoder: json.JSONDecoder) -> 
             # Files that were concatenated keep their byte order marks.
             record = decoder.decode(line := line.removeprefix("\ufeff"))
         except (ValueError, RecursionError) as error:
-            reason = (
-                f"{error.msg.removesuffix(' at')} at column {error.colno}"
-                if isinstance(error, json.JSONDecodeError)
-                else error
-            )
+            reason = str(error)
             if line.strip() == "{":
                 reason = "`jq -c . FILE` writes each record on one line"
+            elif isinstance(error, json.JSONDecodeError):
+                reason = f"{error.msg.removesuffix(' at')} at column {error.colno}"
             raise InvalidData(
                 f"{path}: line {number}: found {line[:40]!r}, expected one JSON object a line: {reason}"
             ) from error

@@ -57,9 +57,7 @@ def _byte_alphabet() -> dict[str, int]:
     """The character for each byte in a byte-level vocabulary (GPT-2's table)."""
     printable = [*range(0x21, 0x7F), *range(0xA1, 0xAD), *range(0xAE, 0x100)]
     others = sorted(set(range(256)).difference(printable))
-    table = {chr(byte): byte for byte in printable}
-    table.update({chr(256 + n): byte for n, byte in enumerate(others)})
-    return table
+    return {chr(byte): byte for byte in printable} | {chr(256 + n): byte for n, byte in enumerate(others)}
 
 
 class Tokenizer:
@@ -98,12 +96,9 @@ class Tokenizer:
         """Whether this is the byte tokenizer, whose token ids are byte values."""
         self.separator = default_separator(document)
         """The token between documents, unless a release names one. ``None`` if the vocabulary has none that could not also be text."""
-        marked = inner.post_process(tokenizers.Encoding(), add_special_tokens=True)
-        sample = (
-            inner.encode(self.decode([next((n for n in self._bytes if n not in self.added), 0)]))
-            if marked.ids
-            else marked
-        )
+        sample = inner.post_process(tokenizers.Encoding(), add_special_tokens=True)
+        if sample.ids:  # Only a text shows which of the inserted tokens come before it.
+            sample = inner.encode(self.decode([next((n for n in self._bytes if n not in self.added), 0)]))
         inserted = takewhile(lambda pair: pair[1] is None, zip(sample.ids, sample.sequence_ids, strict=True))
         self.prefix = tuple(token for token, _ in inserted)
         """The tokens that the tokenizer puts before a text, such as BOS."""

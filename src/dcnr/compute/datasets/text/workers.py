@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from concurrent.futures import Executor, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from importlib import import_module
 from importlib.metadata import PackageNotFoundError, version
@@ -61,12 +61,10 @@ def workers(tokenizer: Tokenizer, scheduler: str) -> Iterator[Workers]:
 
 def versions() -> dict[str, str]:
     """Versions of the packages on which tokens depend; '' = not installed."""
-    installed = {}
-    for package in ("dcnr", "tokenizers"):
-        try:
+    installed = dict.fromkeys(("dcnr", "tokenizers"), "")
+    for package in installed:
+        with suppress(PackageNotFoundError):
             installed[package] = version(package)
-        except PackageNotFoundError:
-            installed[package] = ""
     return installed
 
 

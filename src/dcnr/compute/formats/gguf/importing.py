@@ -256,10 +256,8 @@ def _chosen_template(
     """Returns the chat template of an import, which is the given one, the file's or the usual one, and a remark about it or ''."""
     if given is not None:
         if foreign := [name for name in END_OF_TURN if name in given and name not in text.added]:
-            return (
-                given,
-                f"the chat template writes {foreign[0]}, which is no token of this model: its answers may not end",
-            )
+            remark = f"the chat template writes {foreign[0]}, which is no token of this model: its answers may not end"
+            return given, remark
         return given, ""
     if text.chat_template:
         return text.chat_template, ""
