@@ -249,6 +249,11 @@ class TestRecords:
         parquet.write_table(pa.table({"label": [0, 1], "text": [1.0, 2.0]}), path)
         assert not has_text(path)
 
+    def test_parquet_has_no_text_without_pyarrow(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        parquet.write_table(pa.table({"text": [TEXT]}), path := tmp_path / "a.parquet")
+        monkeypatch.setitem(sys.modules, "pyarrow", None)
+        assert not has_text(path)
+
     def test_the_field_can_be_named(self, tmp_path: Path) -> None:
         path = write(tmp_path / "a.jsonl", b'{"body": "eins", "n": 1}\n{"body": "", "n": 2}\n{"body": "drei"}')
         assert read(path, text_field="body") == ["eins", "drei"]

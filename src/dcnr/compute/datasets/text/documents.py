@@ -7,7 +7,7 @@ import dataclasses
 import json
 import re
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, islice
@@ -47,14 +47,10 @@ Chunk = tuple[str, bool]
 
 def has_text(path: Path) -> bool:
     """Whether a parquet file has a field ``text`` with strings."""
-    try:
-        from pyarrow import ArrowException, parquet, types
-
-        schema = parquet.read_schema(path)
-    except (ImportError, OSError, ArrowException):
-        return False  # The file's reader reports the error.
-    kinds = [field.type for field in schema if field.name == TEXT_FIELD]
-    return len(kinds) == 1 and (types.is_string(kinds[0]) or types.is_large_string(kinds[0]))
+    with suppress(InvalidData, UsageError), parquet_records.opened(path) as table:  # The file's reader reports it.
+        kinds = [str(field.type) for field in table.schema_arrow if field.name == TEXT_FIELD]
+        return kinds in (["string"], ["large_string"])
+    return False
 
 
 class Unreadable(InvalidData):
