@@ -397,3 +397,8 @@ class TestArrays:
             "first row": "x = [16777217, 16777218, 16777219, 16777220, 16777221, 16777222, 16777223, 16777224, ... (10 in all)], "
             "y = 0.1, z = 3",
         }
+
+
+def test_a_missing_label_is_reported_in_a_column_with_braces_in_its_name(tmp_path: Path) -> None:
+    with pytest.raises(InvalidData, match=r"line 3, column '\{y\}': found '', expected a label"):
+        read(tmp_path, "x,{y}\n1,cat\n2,\n", classes=("{y}",))

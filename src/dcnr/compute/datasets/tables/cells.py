@@ -43,15 +43,26 @@ class UnclearNumber(InvalidData):
     """A number's point or comma may be a decimal mark or a thousands separator. Other files of the dataset may decide."""
 
 
-class Cells:
+class _Column:
+    """The column ``name`` of a file, which messages name with the line of a cell."""
+
+    def __init__(self, path: Path, name: str) -> None:
+        self._path = path
+        self._name = name
+
+    def _place(self, cell: Cell) -> str:
+        line = f"line {cell[0]}, " if cell[0] else ""
+        return f"{self._path}: {line}column {self._name!r}"
+
+
+class Cells(_Column):
     """Accumulates the numbers of the csv column ``name``, batch by batch. ``column``: the dataset column to which they belong.
 
     If the mark ``decimal`` is a point and not ``certain``, the first decimal comma raises :class:`~.dialect.AnotherDialect`.
     """
 
     def __init__(self, path: Path, name: str, column: str, separator: str, decimal: str, certain: bool = False) -> None:
-        self._path = path
-        self._name = name
+        super().__init__(path, name)
         self._column = column
         self._separator = separator
         self._decimal = decimal
@@ -295,20 +306,15 @@ class Cells:
             return np.zeros(0, dtype=dtype)
         return np.concatenate([piece.astype(dtype, copy=False) for piece in pieces])
 
-    def _place(self, cell: Cell) -> str:
-        line = f"line {cell[0]}, " if cell[0] else ""
-        return f"{self._path}: {line}column {self._name!r}"
-
     def _error(self, cell: Cell, expected: str) -> InvalidData:
         return InvalidData(f"{self._place(cell)}: found {cell[1]!r}, {expected}")
 
 
-class Labels:
+class Labels(_Column):
     """Accumulates a column of class labels, which may be any text."""
 
     def __init__(self, path: Path, name: str) -> None:
-        self._where = f"{path}: {{}}column {name!r}"
-        self._name = name
+        super().__init__(path, name)
         self._numbers: dict[str, int] = {}
         self._pieces: list[NDArray[np.int64]] = []
         self._first: dict[str, Cell] = {}
@@ -320,9 +326,8 @@ class Labels:
         known = len(numbers)
         piece = [numbers.setdefault(text.strip(), len(numbers)) for text in texts]
         if len(numbers) > LIMITS.dataset_classes:
-            raise InvalidData(
-                f"{self._where.format('')}: found more than {LIMITS.dataset_classes} different values, expected labels"
-            )
+            place = self._place((0, ""))
+            raise InvalidData(f"{place}: found more than {LIMITS.dataset_classes} different values, expected labels")
         for label in list(numbers)[known:]:
             kind = "missing" if label.lower() in MISSING_TEXTS else "name" if composed(label) == self._name else ""
             if kind and kind not in self._first:
@@ -344,6 +349,3 @@ class Labels:
                 f"{self._place(cell)}: found {cell[1]!r}, which is also the name of the column: if the first line is a row of "
                 "the table, write the columns' names above it; if the names are repeated, remove that line"
             )
-
-    def _place(self, cell: Cell) -> str:
-        return self._where.format(f"line {cell[0]}, " if cell[0] else "")
