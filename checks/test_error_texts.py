@@ -1,4 +1,4 @@
-"""No branch reads the text of one of our errors: it reads ``reason_code``, which ``dcnr.reason_codes`` also gives to bare texts.
+"""No branch reads the text of one of our errors: it reads ``reason_code``, which is set where the failure arises.
 
 The check sees only single lines, and knows the text of an error by the name that it has there.
 """

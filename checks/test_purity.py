@@ -19,7 +19,6 @@ from tests.sources import ROOT
 PURE = (
     "ids",
     "errors",
-    "reason_codes",
     "base.limits",
     "base.message",
     "base.privacy",
@@ -81,7 +80,6 @@ CLOCKS = ("now", "today", "utcnow")
 EXTRA = {
     "dcnr.orchestrator.placement.search": {"numpy"},
     # A substring test as a function.
-    "dcnr.reason_codes": {"operator"},
     # The caller's line for its errors.
     "dcnr.model.builder": {"sys"},
     # Messages name options as a shell needs them.

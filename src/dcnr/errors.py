@@ -49,7 +49,7 @@ class DCNRError(Exception):
 
     ``reason_code`` is a stable name of the cause, such as ``vote_closed``; '' = the class says enough. The gateway sends it as ``reason``,
     and its pages show the text ``failure.vote_closed`` of their catalog in place of the message. Code branches on it, never on the text;
-    :mod:`dcnr.reason_codes` has the codes that serve only for that, and that the gateway does not send.
+    the gateway keeps the codes that serve only for that to itself. An event or message that reports the error carries its code on.
     """
 
     def __init__(self, *args: object, reason_code: str = "") -> None:
@@ -81,8 +81,8 @@ class NotInThisVersion(UsageError):
 class InvalidNetwork(DCNRError):
     """The model has errors. ``problems`` lists all of them."""
 
-    def __init__(self, problems: Sequence[str]) -> None:
-        super().__init__("\n".join(problems))
+    def __init__(self, problems: Sequence[str], *, reason_code: str = "") -> None:
+        super().__init__("\n".join(problems), reason_code=reason_code)
         self.problems = tuple(problems)
 
 
@@ -174,10 +174,20 @@ class OldStart(Refused):
 class ComputeError(DCNRError):
     """A kernel failed or gave an unusable result. ``vnode`` is the VNode where that happened; empty if unknown."""
 
-    def __init__(self, reason: str, vnode: str = "") -> None:
-        super().__init__(reason)
+    def __init__(self, reason: str, vnode: str = "", *, reason_code: str = "") -> None:
+        super().__init__(reason, reason_code=reason_code)
         self.vnode = vnode
 
 
 class SessionFailed(DCNRError):
     """A training session failed."""
+
+
+def make_error(kind: str, reason: str, reason_code: str = "") -> DCNRError:
+    """Rebuilds the exception that another process has sent as class name, text and code. An unknown class becomes ``Refused``."""
+    error_type = globals().get(kind)
+    if not (isinstance(error_type, type) and issubclass(error_type, DCNRError)):
+        error_type = Refused
+    error = error_type(reason.split("\n")) if issubclass(error_type, InvalidNetwork) else error_type(reason)
+    error.reason_code = reason_code
+    return error

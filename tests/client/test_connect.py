@@ -179,12 +179,11 @@ def test_a_network_that_is_too_large_for_the_pnodes_is_refused_without_waiting()
 def test_a_node_type_that_only_the_client_knows_needs_a_restart_of_the_network() -> None:
     fake = trainable()
     problems = ("VNode 'a': unknown type: found 'cube', expected 'linear'", "VNode 'b': found no input")
-    fake.answers[CreateNetwork] = Refusal(kind="InvalidNetwork", reason="\n".join(problems))
+    fake.answers[CreateNetwork] = Refusal(kind="InvalidNetwork", reason="\n".join(problems), reason_code="unknown_type")
     with pytest.raises(InvalidNetwork) as refused:
         ask(fake, lambda net: net.create_network(GPT))
-    first, second = refused.value.problems
-    assert first.endswith("expected 'linear'. If it was installed while the network was running, restart the network")
-    assert second == problems[1]
+    assert refused.value.problems[:-1] == problems
+    assert refused.value.problems[-1].endswith("was installed while the network was running, restart the network")
 
 
 def test_data_may_be_a_dataset_that_exists() -> None:

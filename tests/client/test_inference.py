@@ -28,7 +28,6 @@ from dcnr.model.requests import CONSTRAINTS
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages.inference import NOT_SERVING
-from dcnr.reason_codes import AUDITED_MEMBERS, LEFT_OUT
 from tests import small_qwen3
 from tests.client.fake import FakeNetwork
 
@@ -768,21 +767,21 @@ async def test_the_download_of_a_machine_that_may_not_read_a_request_does_not_ke
 
 
 @pytest.mark.parametrize(
-    ("reason", "person", "logprobs", "code"),
+    ("cause", "person", "logprobs", "code"),
     [
-        (AUDITED_MEMBERS, "ana", -1, "closed_questions"),
-        (AUDITED_MEMBERS, "ana", 0, "no_own_machine"),
-        (LEFT_OUT, "ana", -1, "no_own_machine"),
-        (AUDITED_MEMBERS, "", -1, "no_trusted_machine"),  # A chat under `--trusted-documents`.
+        ("members_left_out", "ana", -1, "closed_questions"),
+        ("members_left_out", "ana", 0, "no_own_machine"),
+        ("left_out", "ana", -1, "no_own_machine"),
+        ("members_left_out", "", -1, "no_trusted_machine"),  # A chat under `--trusted-documents`.
     ],
 )
-async def test_a_person_is_only_advised_to_open_her_questions_if_that_helps(reason, person, logprobs, code):
+async def test_a_person_is_only_advised_to_open_her_questions_if_that_helps(cause, person, logprobs, code):
     privacy = replace(TRUSTED_DATA, person=person)
     question = CompletionParams(
         prompt=PROMPT, max_tokens=8, sampling=m.Sampling(), seed=3, logprobs=logprobs, privacy=privacy
     )
-    network = Network(reason=reason)
-    network.replicas = replace(network.replicas, too_large=True)  # The request does not wait.
+    network = Network(reason="no PNode may read it")
+    network.replicas = replace(network.replicas, reason_code=cause, too_large=True)  # The request does not wait.
     async with network.client() as client, client.answers("it") as answers:
         with pytest.raises(Unavailable, match="`dcnr invite --trusted`") as raised:
             await anext(answers.generate(question))

@@ -42,6 +42,7 @@ def test_a_pnode_that_is_not_used_is_told_why(changes: dict, full: bool, reason:
     (status,), (nodes,) = stage.ask(m.GetStatus(peer=late.peer), for_s=0.1), stage.ask(m.ListNodes(), for_s=0.1)
     host, idle = (node.idle for node in nodes.nodes)
     assert (host, reason in idle) == ("", True)
+    assert status.idle_code == ("no_torch" if reason == NO_TORCH else "")
     assert full or status.idle == idle, "of its disk, a PNode knows better itself"
 
 

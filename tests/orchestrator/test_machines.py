@@ -171,8 +171,9 @@ def test_an_excluded_machine_is_told_to_join_again_and_only_a_person_to_become_a
     admission = admit(ORCHESTRATOR, club.id, machine(1), key.key, "hers")
     for admissions, advice in ((admission,), "`dcnr join INVITE`$"), ((), "--add-producer"):
         caller = club.caller(m.Proof(proof=sign(key, PROOF, statement), admission=admissions), "certificate")
-        with pytest.raises(Refused, match=advice):
+        with pytest.raises(Refused, match=advice) as raised:
             club.check_call(caller, "GetStatus")
+        assert raised.value.reason_code == ("excluded" if admissions else "")
 
 
 def test_every_rpc_declares_its_callers_and_a_guest_reads_no_document():

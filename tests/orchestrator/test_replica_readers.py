@@ -10,7 +10,6 @@ import pytest
 from dcnr.community.trust.readers import COMMUNITY_DATA, GUEST, PUBLIC_DATA, TRUSTED_DATA
 from dcnr.errors import Refused
 from dcnr.protocol import messages as m
-from dcnr.reason_codes import code_of
 from tests.orchestrator.test_replicas import LIMITS, Bench
 from tests.runtime.transport.community import community
 
@@ -90,7 +89,7 @@ def test_a_wider_audience_is_only_proposed_with_a_members_machine_and_an_auditor
     if auditor:
         bench.join("laptop", operator="o", memory_bytes=1)
     bench.follow(privacies=(TRUSTED_DATA,))
-    assert code_of(bench.told[1].reason) == code
+    assert bench.told[1].reason_code == code
 
 
 def test_clients_that_name_no_privacy_are_only_told_of_trusted_replicas():

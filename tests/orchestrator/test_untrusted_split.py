@@ -58,7 +58,7 @@ class Club(Bench):
         return [[replica.peer, *replica.later_stages] for replica in self.told[1].replicas]
 
     def fail(self, peer: str, reason: str) -> None:
-        self.report(PeerId(peer), "failed", reason=reason)
+        self.report(PeerId(peer), "failed", reason=reason, reason_code="stage_refused" if reason == REFUSED else "")
         self.load()
 
 

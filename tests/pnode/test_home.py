@@ -64,10 +64,10 @@ def test_an_excluded_pnode_ends_its_work_and_deletes_everything() -> None:
     lab.accept()
     files = HomeScanned(sessions={SESSION: 0.0}, weights=(WEIGHTS,), shards=(SHARD,))
     reason = "peer a was excluded from community b: its producers and governors can admit it again"
-    lab.do(LinkDown(peer=ORCHESTRATOR, reason="closed"), LinkDown(peer=OTHER, reason=reason))
+    lab.do(LinkDown(peer=ORCHESTRATOR, reason="closed"), LinkDown(peer=OTHER, reason=reason, reason_code="excluded"))
     scan(lab, files)
     assert not purged(lab), "another PNode cannot exclude it"
-    lab.do(LinkDown(peer="", reason=reason, address=ADDRESS))
+    lab.do(LinkDown(peer="", reason=reason, reason_code="excluded", address=ADDRESS))
     scan(lab, files)
     assert (purged(lab), lab.take(Evict)) == ({SESSION}, [Evict(objects=(WEIGHTS, SHARD))])
     assert not lab.machine.activity().hosted
@@ -126,6 +126,7 @@ def test_a_ticket_is_refused_while_the_disk_limit_has_no_room() -> None:
     lab.deliver(tickets())
     (answer,) = lab.sent(m.TicketAnswer)
     assert (answer.accepted, answer.reason) == (False, "its disk limit of 100.0 MiB is reached")
+    assert answer.reason_code == "disk_limit"
     assert lab.heartbeat().home_problem == answer.reason
     assert sentence(lab.machine.activity(), None, "").endswith(f"{answer.reason}. `dcnr limits --disk` raises it")
     scan(lab, HomeScanned(limit_bytes=limit_bytes, room_bytes=1 << 20))

@@ -437,7 +437,7 @@ def test_after_a_failed_known_answer_the_pnode_says_so_and_refuses_such_sessions
     downloaded(lab)
     (opening,) = lab.take(Compute)
     assert opening.worker == INT8_WORKER
-    lab.do(ComputeFailed(task=opening.task, reason=f"{NO_KERNELS}: another digest"))
+    lab.do(ComputeFailed(task=opening.task, reason=f"{NO_KERNELS}: another digest", reason_code="no_kernels"))
     assert [event.kind for event in lab.take(Emit)] == ["joined", "int8_withdrawn"]
     lab.do(Computed(task=lab.take(Compute)[0].task, result=None))
     assert NO_KERNELS in refusal(lab, replace(model.updater, instance=Instance(3)))

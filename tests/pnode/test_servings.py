@@ -74,7 +74,9 @@ def test_an_idle_audit_is_not_reported_as_work_and_yields_its_memory(lab, work):
     lab.accept(replace(tickets(), session=SessionId("audit-1"), preemptible=True, time_to_live_s=60.0))
     assert lab.heartbeat().progress == ()
     lab.deliver(work)
-    assert [(one.session, one.reason) for one in lab.sent(m.TicketAnswer)] == [("audit-1", PREEMPTED)]
+    assert [(one.session, one.reason, one.reason_code) for one in lab.sent(m.TicketAnswer)] == [
+        ("audit-1", PREEMPTED, "audit_preempted")
+    ]
     assert "audit-1" not in lab.machine.activity().hosted
 
 
@@ -112,7 +114,7 @@ def test_orchestrators_share_a_process(lab):
 
 def test_a_process_that_has_hung_is_started_again_and_reported(lab):
     lab.deliver(MODEL)
-    lab.do(READY, Served(serving="one", state="failed", reason=HUNG))
+    lab.do(READY, Served(serving="one", state="failed", reason=HUNG, reason_code="worker_hung"))
     assert len(lab.take(Serve)) == 2
     assert lab.heartbeat().restart == (lab.machine.activity().restart,)
     assert lab.machine.activity().restart.reason == f"{HUNG}, while serving 'tiny'"

@@ -1,4 +1,7 @@
-"""Errors that arrive with only a text regain their codes, and the gateway keeps the internal ones to itself."""
+"""Reason codes come from where a failure arises, not from its text, and peers of 0.6.0 still recognize our texts."""
+
+import runpy
+from dataclasses import replace
 
 import pytest
 
@@ -6,60 +9,32 @@ from dcnr import errors
 from dcnr.community.membership.gossip import SURPLUS
 from dcnr.community.trust.stages import REFUSED, UNUSABLE
 from dcnr.compute.inference.validation import too_long
-from dcnr.gateway.errors import described
+from dcnr.errors import make_error
+from dcnr.gateway.errors import INTERNAL_CODES, described
+from dcnr.model.analysis import analyse
 from dcnr.model.int8_base import NO_KERNELS
+from dcnr.model.types import find_type
 from dcnr.pnode.data_parallel.tasks import MEMBER_LOST
-from dcnr.protocol.machine import HUNG, ComputeFailed
+from dcnr.pnode.process.kernel_process import KernelProcess
+from dcnr.protocol import messages as m
+from dcnr.protocol.machine import HUNG
 from dcnr.protocol.messages.auditing import PREEMPTED
 from dcnr.protocol.messages.inference import NOT_SERVING
 from dcnr.protocol.messages.registration import NO_TORCH
 from dcnr.protocol.session.tokens import EXPIRED
-from dcnr.reason_codes import INTERNAL_CODES, code_of, make_error
+from dcnr.runtime.transport.grpc.codec import from_proto, to_proto
+from dcnr.runtime.transport.grpc.generated.services_pb2 import ObjectProgress
+from dcnr.runtime.transport.grpc.group import GroupPiece
+from dcnr.runtime.transport.grpc.uncoded import received_code
+from tests.numerics.networks import mlp
+from tests.released import source_folder
 
-RELEASED = {
-    "This model's maximum context length is 64 tokens. However, you requested 70 tokens in the prompt": "message_too_long",
-    "no orchestrator answers at host:1 (Connection refused); check that it is running": "no_orchestrator",
-    "the worker process hung: it used no CPU time for 60 s": "worker_hung",
-    "a member of its group is lost: the worker process hung: it used no CPU time for 60 s": "member_lost",
-    "the native kernels cannot train on int8 weights: the known-answer test failed": "no_kernels",
-    "the previous pipeline stage has sent data that is invalid, or not what it has signed: a digest": "stage_refused",
-    "a pipeline stage has got data that it cannot use: expected finite activations for each row": "stage_unusable",
-    "not used for 'a': it needs torch, which is not installed on this PNode; for 'b': its disk limit": "no_torch",
-    "PNode a: a guest's machine, which may not read the request": "left_out",
-    "it may not read the request; a trusted PNode could audit the machines of members": "members_left_out",
-    "it has links to enough others": "surplus_link",
-    "the auditor cannot host it: other work needs the auditor": "audit_preempted",
-    "torch 2.9.0 finds no such device": "no_gpu",
-    "this PNode does not serve this model, or not yet: ask another one": "not_serving",
-    "this PNode does not serve this model, or not yet: it only audits": "not_serving",
-    "the program at host:1 is not an orchestrator of this version: Method not found!": "other_version",
-    "data token has expired": "token_expired",
-    "its disk limit of 100 MB is reached": "disk_limit",
-    "node 'a': unknown type: found 'b', expected 'linear', or the package that has it on every peer": "unknown_type",
-    "it needs 2 s per microbatch, and the CPU's threads 1 s": "gpu_unsuited",
-    "the model computes in float64, and GPUs only in float32": "gpu_unsuited",
-    "name: 'tiny' is the name of a release, choose another one": "name_refused",
-    "peer a was excluded from community b: its producers and governors can admit it again": "excluded",
-    "this machine is not a member of the community, or was excluded with the invite by which it joined.": "excluded",
-    "example 2: This model's maximum context length is 64 tokens": "",
-    "the store is away": "",
-    "": "",
-}
-"""Texts in the wording of released versions, with the codes that they must get."""
+REFUSAL = m.TicketAnswer(session="s", epoch=1, instance=1, accepted=False)
+FAILURE = m.ServingState(serving="s", state="failed")
 
 
-@pytest.mark.parametrize(("text", "code"), RELEASED.items())
-def test_a_text_of_a_released_version_gets_its_code(text, code):
-    error = make_error("Unavailable", text)
-    assert (type(error), str(error), error.reason_code) == (errors.Unavailable, text, code)
-    assert ComputeFailed(task=1, reason=text).reason_code == code
-
-
-def test_every_code_has_a_released_text():
-    assert set(RELEASED.values()) == {*INTERNAL_CODES, "message_too_long", ""}
-
-
-def test_this_version_still_sends_the_texts_that_released_versions_match():
+def test_this_version_still_sends_the_texts_that_0_6_0_matches():
+    code_of = runpy.run_path(str(source_folder() / "dcnr" / "reason_codes.py"))["code_of"]
     texts = {
         "message_too_long": str(too_long(70, 64)),
         "worker_hung": HUNG,
@@ -73,12 +48,53 @@ def test_this_version_still_sends_the_texts_that_released_versions_match():
         "not_serving": NOT_SERVING,
         "token_expired": EXPIRED,
         "disk_limit": errors.DISK_LIMIT,
+        "unknown_type": find_type("no such type"),
     }
     assert [code_of(text) for text in texts.values()] == list(texts)
 
 
-def test_a_code_that_was_sent_wins_over_the_text():
-    assert make_error("Unavailable", NOT_SERVING, "standby").reason_code == "standby"
+@pytest.mark.parametrize("name", ["its disk limit", "its disk limit of 1 MiB", f"{REFUSED}: x", EXPIRED, NOT_SERVING])
+def test_a_name_in_the_text_chooses_no_code(name):
+    text = f"no dataset {name!r}"
+    assert make_error("UnknownName", text).reason_code == ""
+    for message in (REFUSAL, FAILURE):
+        assert from_proto(to_proto(replace(message, reason=text))).reason_code == ""
+
+
+@pytest.mark.parametrize(
+    ("message", "text", "code"),
+    [
+        (REFUSAL, f"{errors.DISK_LIMIT} of 100.0 MiB is reached", "disk_limit"),
+        (FAILURE, f"{REFUSED}: a digest", "stage_refused"),
+        (FAILURE, f"{UNUSABLE}: expected finite activations", "stage_unusable"),
+        (FAILURE, f"{errors.DISK_LIMIT} of 100.0 MiB has no room for the model", ""),
+    ],
+)
+def test_a_message_of_0_6_0_gets_the_code_that_it_needs(message, text, code):
+    assert from_proto(to_proto(replace(message, reason=text))).reason_code == code
+    assert from_proto(to_proto(replace(message, reason=text, reason_code="sent"))).reason_code == "sent"
+
+
+def test_group_calls_and_uploads_of_0_6_0_get_the_codes_that_they_need():
+    assert received_code(GroupPiece(), f"{MEMBER_LOST}: it has given up its VNodes") == "member_lost"
+    assert received_code(GroupPiece(), f"{NO_KERNELS}: another digest") == "no_kernels"
+    assert received_code(ObjectProgress(), EXPIRED) == "token_expired"
+
+
+def test_an_unknown_node_type_keeps_its_code_in_another_process():
+    definition = mlp()
+    with pytest.raises(errors.InvalidNetwork) as raised:
+        analyse(replace(definition, nodes=(replace(definition.nodes[0], type="no_such"), *definition.nodes[1:])))
+    error = make_error("InvalidNetwork", str(raised.value), raised.value.reason_code)
+    assert (error.problems, error.reason_code) == (raised.value.problems, "unknown_type")
+
+
+@pytest.mark.trial
+def test_a_kernel_process_without_kernels_says_so_by_its_code(monkeypatch):
+    monkeypatch.setenv("DCNR_KERNELS", "torch")
+    with pytest.raises(errors.ComputeError) as raised:
+        KernelProcess(1, lambda process: process).running().call("map", 1, b"", (), {}, 0)
+    assert raised.value.reason_code == "no_kernels"
 
 
 def test_an_unknown_class_becomes_a_refusal():
@@ -90,7 +106,6 @@ def test_the_gateway_sends_no_internal_code():
         assert described(errors.Unavailable("text", reason_code=code)) == described(errors.Unavailable("text"))
 
 
-@pytest.mark.parametrize("error", [too_long(70, 64), make_error("UsageError", str(too_long(70, 64)))])
-def test_a_prompt_that_is_too_long_has_the_code_of_openai_also_from_an_older_peer(error):
-    body = described(error)[1]["error"]
+def test_a_prompt_that_is_too_long_has_the_code_of_openai():
+    body = described(too_long(70, 64))[1]["error"]
     assert (body["code"], body["reason"]) == ("context_length_exceeded", "message_too_long")

@@ -41,7 +41,6 @@ from dcnr.protocol.messages import (
 )
 from dcnr.protocol.session.checkpoint import checkpoint_named
 from dcnr.protocol.session.record import check_name
-from dcnr.reason_codes import code_of
 
 if TYPE_CHECKING:
     from dcnr.client.forward import Outputs
@@ -92,15 +91,11 @@ class AsyncClient(PeopleRequests):
         try:
             reply = await self.expect(CreateNetwork(definition=canonical_json(definition)), NetworkCreated)
         except InvalidNetwork as error:
+            if error.reason_code != "unknown_type":
+                raise
             # This process knows all types, or it could not have read the model.
-            raise InvalidNetwork(
-                [
-                    f"{problem}. If it was installed while the network was running, restart the network"
-                    if code_of(problem) == "unknown_type"
-                    else problem
-                    for problem in error.problems
-                ]
-            ) from error
+            advice = "If the package of a type was installed while the network was running, restart the network"
+            raise InvalidNetwork([*error.problems, advice]) from error
         return reply.network, definition
 
     def _read_file(self, path: Path) -> Definition | None:

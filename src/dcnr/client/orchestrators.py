@@ -10,9 +10,8 @@ from contextlib import aclosing, nullcontext
 
 from dcnr.base.limits import Limits
 from dcnr.client.ports import Calls, DataCalls, Toolkit
-from dcnr.errors import DCNRError, NotOwner, ProtocolError, Unreachable
+from dcnr.errors import DCNRError, NotOwner, ProtocolError, Unreachable, make_error
 from dcnr.protocol.messages import GetStatus, Message, Refusal, SessionInfo, SessionList, SessionQuery, Status
-from dcnr.reason_codes import make_error
 
 logger = logging.getLogger(__name__)
 

@@ -22,7 +22,6 @@ from dcnr.model.model import Model
 from dcnr.model.positions import declared_length
 from dcnr.protocol import messages as m
 from dcnr.protocol.session.release import Release
-from dcnr.reason_codes import code_of
 
 REJECTED_S = 600.0
 """Time for which a client excludes a replica after a wrong signature. It ends, because a broken call to the orchestrator can look alike."""
@@ -144,6 +143,8 @@ class ReplicaTracker:
         self._changed_standings: dict[PeerId, Reader] = {}
         self.queued = self.too_large = False
         """Whether the model waits for its turn on the PNodes, and whether it fits on none of them."""
+        self._reason_code = self._last_reason_code = ""
+        """The codes of :attr:`reason` or :attr:`unserved`, and of :attr:`last_reason`."""
         self.last_reason = ""
         """The newest :attr:`reason` since a replica was ready. It stays while a PNode tries to load the model again."""
         self.orchestrator = ""
@@ -245,7 +246,7 @@ class ReplicaTracker:
 
     def unserved_code(self, privacy: Privacy) -> str:
         """The reason code for a request that has no replica. It says which machines would help."""
-        cause = code_of(self.why_unserved(privacy) or self.last_reason)
+        cause = self._reason_code if self.why_unserved(privacy) else self._last_reason_code
         if cause not in ("left_out", "members_left_out") and (not self.ready or self.readable(privacy)):
             reason_code = "no_machine"
         elif not privacy.person:  # As for a chat under a charter that keeps documents on trusted machines.
@@ -385,7 +386,7 @@ class ReplicaTracker:
         self.queued, self.too_large = update.queued, update.too_large
         self.distrusted = frozenset(update.distrusted)
         self._changed_standings = {change.peer: change.reader for change in update.changed}
-        self.unserved = update.unserved
+        self.unserved, self._reason_code = update.unserved, update.reason_code
         if not self._request.replicas:  # The results of a batch job decide between models, so none is unchecked.
             self.privacy = replace(self.privacy, person=update.person)
         for one in before:
@@ -394,11 +395,12 @@ class ReplicaTracker:
         if is_new:
             self._restarted_at = self.updated_at
         if self.ready or is_new:
-            self._failed_at, self.last_reason = {}, ""
+            self._failed_at, self.last_reason, self._last_reason_code = {}, "", ""
         further = not self._failed_at or any(one.progress > self._failed_at.get(one.peer, -1.0) for one in self.loading)
         if further and (is_new or self._progress() != known):  # A change of the load is no progress.
             self.moved_at = self.updated_at
-        self.last_reason = update.reason or self.last_reason
+        if update.reason:
+            self.last_reason, self._last_reason_code = update.reason, update.reason_code
         self._notify()
 
     def _progress(self) -> tuple[object, ...]:

@@ -23,7 +23,6 @@ from dcnr.errors import (
     UnknownName,
     UsageError,
 )
-from dcnr.reason_codes import INTERNAL_CODES
 
 _STATUS: tuple[tuple[type[DCNRError], int, str, str | None], ...] = (
     (UnknownName, 404, "invalid_request_error", "model_not_found"),
@@ -55,6 +54,12 @@ _ABSENT = (
     ),
 )
 """Beginnings of other servers' paths, each with why it does not exist here."""
+INTERNAL_CODES = frozenset(
+    {"audit_preempted", "disk_limit", "excluded", "gpu_unsuited", "left_out", "member_lost", "members_left_out"}
+    | {"name_refused", "no_gpu", "no_kernels", "no_orchestrator", "no_torch", "not_serving", "stage_refused"}
+    | {"stage_unusable", "surplus_link", "token_expired", "unknown_type", "worker_hung"}
+)
+"""The reason codes that only DCNR's own branches read. The gateway does not send them, and its pages have no text for them."""
 _RETRY_AFTER_S = 2
 """The ``Retry-After`` of 429 and 503 responses. Completions take seconds."""
 _FULL = "the server's disk is full, so nothing new can be saved: tell an organizer"

@@ -32,7 +32,7 @@ def analyse(definition: Definition, *, with_adapters: bool = False) -> Model:
     whole = len(order) == len(checks.nodes) and None not in checks.settings
     grouped = _group(checks) if whole else None
     if checks.problems:
-        raise InvalidNetwork(checks.problems)
+        raise InvalidNetwork(checks.problems, reason_code=checks.reason_code)
     assert grouped is not None
     return _annotate(checks, costs, *grouped)
 

@@ -44,6 +44,7 @@ class Validator:
     def __init__(self, definition: Definition, with_adapters: bool = False) -> None:
         self.given, self._with_adapters = definition, with_adapters
         self.problems: list[str] = []
+        self.reason_code = ""
         self.precision = definition.precision if definition.precision in PRECISIONS else PRECISIONS[0]
         self.param_precision = definition.param_precision if definition.param_precision in PRECISIONS else ""
         self.position: dict[VNodeId, int] = {}
@@ -99,7 +100,7 @@ class Validator:
             at = subject.at if at is None else at
         self.problems.append(cut(text if at is None else f"{at}: {text}"))
         if len(self.problems) >= LIMITS.network_problems:
-            raise InvalidNetwork([*self.problems, MORE])
+            raise InvalidNetwork([*self.problems, MORE], reason_code=self.reason_code)
 
     def _names(self, cycle: Sequence[int]) -> str:
         """Formats a cycle's nodes in edge order, each with its line. The middle of a long cycle is left out."""
@@ -155,6 +156,7 @@ class Validator:
                 self.problem(node, "found an empty id, expected one")
             kind = ADAPTER if self._with_adapters and node.type == ADAPTER.name else find_type(node.type)
             if isinstance(kind, str):
+                self.reason_code = "unknown_type"
                 self.problem(node, kind, node.places.get("type"))
                 self.kinds.append(None)
                 self.settings.append(None)

@@ -12,6 +12,7 @@ from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.session.eligibility import missing_software
+from dcnr.protocol.session.light_pnodes import lacks_torch
 
 
 def why_idle(
@@ -35,6 +36,12 @@ def why_idle(
         if node.capabilities.memory_bytes < size_bytes and not (group or node.servings)
     ]
     return "; ".join(fewer(list(dict.fromkeys(reasons))))
+
+
+def needs_torch(peer: PeerId, node: Node, owners: Iterable[Owner]) -> bool:
+    """Whether :func:`why_idle` names an unfinished session for which the PNode lacks torch."""
+    readable = (owner for owner in owners if owner.state.status not in ENDED and not owner.access.why_barred(peer))
+    return not node.hung and any(lacks_torch(owner.model, node.capabilities) for owner in readable)
 
 
 def _pnode_reason(owner: Owner, peer: PeerId, node: Node) -> str:

@@ -527,6 +527,7 @@ class OrchestratorMachine:
             others=self._pnodes.others,
             community="" if effects.community is None else effects.community.id,
             idle=self._pnodes.idle(peer),
+            idle_code=self._pnodes.idle_code(peer),
             group_idle=self._pnodes.idle(peer, group=True),
             features=tuple(FEATURES),
             unaudited=self._models.unaudited(),

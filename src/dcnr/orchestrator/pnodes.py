@@ -17,7 +17,7 @@ from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.community.rules import lacks_trusted, trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.idleness import why_idle
+from dcnr.orchestrator.idleness import needs_torch, why_idle
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.serving import Serving
 from dcnr.orchestrator.naming import find_id
@@ -469,6 +469,13 @@ class PNodes:
             needed = f"needed to audit {names[0]!r}, but unable to: `dcnr status` says what would help"
             return f"{needed}; {reason}" if reason else needed
         return reason
+
+    def idle_code(self, peer: PeerId) -> str:
+        """The reason code of :meth:`idle`."""
+        node = self.effects.nodes.get(peer)
+        if node is None or (lacks_trusted(self.effects) and node.usable):
+            return ""
+        return "no_torch" if needs_torch(peer, node, self.sessions.owners.values()) else ""
 
     def info(self, peer: PeerId, node: Node) -> m.NodeInfo:
         hosted = [

@@ -9,7 +9,6 @@ from dcnr.base.sizes import mb
 from dcnr.ids import AUDIT, SERVING, SessionId, is_temporary
 from dcnr.protocol.messages import Quarantined, ServingState, Status, WorkerRestart
 from dcnr.protocol.messages.heartbeats import describe_replica
-from dcnr.reason_codes import code_of
 
 ADVICE = (
     "Faulty memory and overclocking are the usual causes: `dcnr doctor --compute` tests the machine. If it has a GPU, `dcnr doctor "
@@ -54,6 +53,7 @@ class Activity:
     """The memory that the PNode offers."""
     home_problem: str = ""
     """Why the PNode's home folder cannot be written; '' = it can."""
+    home_problem_code: str = ""
     gpu: bool = False
     """Whether the PNode's GPU computes microbatches."""
     members: Mapping[str, bool] = field(default_factory=dict)
@@ -182,7 +182,7 @@ def _work_sentence(activity: Activity, status: Status | None, reason: str) -> st
 
 
 def _home(activity: Activity) -> str:
-    if code_of(activity.home_problem) == "disk_limit":
+    if activity.home_problem_code == "disk_limit":
         return f"{activity.home_problem}. `dcnr limits --disk` raises it"
     return f"{activity.home_problem}. Free some space there, or start it with --home on another disk"
 

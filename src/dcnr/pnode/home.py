@@ -58,6 +58,13 @@ class HomeCollector:
         return self._scan.problem or self.full or self._weights.problem or self._refusal[0]
 
     @property
+    def problem_code(self) -> str:
+        """The reason code of :attr:`problem`: ``disk_limit``, or '' if the disk itself is full or fails."""
+        if self._scan.problem or not self.problem:
+            return ""
+        return self._weights.problem_code if self._weights.problem and not self.full else "disk_limit"
+
+    @property
     def full(self) -> str:
         """Why the PNode takes no new work at all: the files that cannot be evicted have reached the disk limit; '' = they have not."""
         return f"{DISK_LIMIT} of {mb(self._scan.limit_bytes)} is reached" if self._scan.room_bytes < 0 else ""

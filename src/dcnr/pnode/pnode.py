@@ -309,6 +309,7 @@ class PNodeMachine:
             notice_until=self._quarantine.until,
             restart=next(iter(self._restart), None),
             home_problem=self._home.problem,
+            home_problem_code=self._home.problem_code,
             members={
                 member.address: any(share.address == member.address for share in shares)
                 for member in self._processes.group.members

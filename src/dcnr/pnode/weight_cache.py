@@ -107,6 +107,7 @@ class WeightCache:
         self._changed = False
         self.problem = ""
         """Why the last weights did not fit on the disk, for a while; '' = they did."""
+        self.problem_code = ""
         self._problem_until = Instant(0.0)
 
     # --- users ----------------------------------------------------------------------------------------------
@@ -186,6 +187,7 @@ class WeightCache:
         self._cached = dict.fromkeys(event.objects)
         if event.problem:
             self.problem, self._problem_until = event.problem, Instant(now + self._limits.home_report_s)
+            self.problem_code = event.reason_code
         present = event.replaced.union(event.objects)
         for need in self._reserving.pop(event.id):
             need.missing = {sha256: None for sha256 in need.objects if sha256 not in present}

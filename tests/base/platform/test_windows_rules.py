@@ -183,7 +183,7 @@ def test_mapped_weights_stay_until_their_process_lets_go_and_hinder_nothing(root
         weights.install(SHA256)
         home.evict([SHA256])
         weights.limit_bytes = len(DATA)
-        assert weights.reserve({}, ()) == ((SHA256,), "")
+        assert weights.reserve({}, ()) == ((SHA256,), "", "")
     home.evict([SHA256])
     assert os.listdir(root / "serving") == []
     home.close()

@@ -179,7 +179,7 @@ def test_a_worker_process_that_hangs_is_reported_and_does_not_fail_the_session(
     def hanging(world: World, process: Process, task: int, what: Any) -> None:
         last = [each for each in world.processes if each.role == "pnode"][-1]
         if process is last and hangs and isinstance(what, tasks.Open):
-            failed = ComputeFailed(task=task, reason=hangs.pop(0))
+            failed = ComputeFailed(task=task, reason=hangs.pop(0), reason_code="worker_hung")
             world.checker.causes += 1
             world.liveness.disturb()
             world.after(6_000_000, lambda: world.deliver(process, failed), process)

@@ -4,8 +4,8 @@ import ast
 import re
 from functools import cache
 
+from dcnr.gateway.errors import INTERNAL_CODES
 from dcnr.gateway.static_files import STATIC
-from dcnr.reason_codes import INTERNAL_CODES
 
 LANGUAGES = "en", "de"
 JARGON = re.compile(

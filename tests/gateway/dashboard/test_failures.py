@@ -7,9 +7,9 @@ import shutil
 import pytest
 
 from dcnr import errors
+from dcnr.errors import make_error
 from dcnr.gateway import static_files
 from dcnr.gateway.static_files import STATIC
-from dcnr.reason_codes import make_error
 from tests.gateway.dashboard.browser import browser, shows
 from tests.gateway.dashboard.catalog import CATALOG, JARGON, LANGUAGES, server_reasons
 from tests.gateway.serving import Model, served

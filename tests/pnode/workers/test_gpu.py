@@ -51,8 +51,9 @@ class Reused:
         self.batches += [arguments[2]] if method == "compute" else []
         return self.process.call(parcel, deadline_s)
 
-    def end(self, failure=""):
-        self.failure = failure or self.failure
+    def end(self, failure="", reason_code=""):
+        if failure:
+            self.failure, self.reason_code = failure, reason_code
 
 
 @pytest.fixture(scope="module")
@@ -154,6 +155,7 @@ def test_after_a_fault_the_cpu_takes_over_and_the_sum_is_right(gpu, faults, reas
     monkeypatch.setattr(offload.Offload.__init__, "__defaults__", (limits,))
     apart, done = distance(session_of(templates.llama(**SHAPE)), gpu, threads=2)
     assert reason in gpu.failure
+    assert gpu.reason_code == ("gpu_unsuited" if faults == "slow" else "")
     assert (done[-1].gpu, done[-1].gpu_lanes, done[-1].gpu_failure) == (False, 0, gpu.failure)
     assert apart < 0.5
 
@@ -190,12 +192,19 @@ def test_other_builds_need_no_driver_of_nvidia(monkeypatch, has_mps):
 
 @pytest.mark.parametrize(("device", "is_told"), [("auto", False), ("cuda", True)])
 def test_a_missing_gpu_is_only_reported_if_it_was_asked_for(tmp_path, monkeypatch, device, is_told):
-    missing, told = GpuReport(device=device, failure="torch 2.16.0 finds no such device"), []
+    missing, told = GpuReport(device=device, failure="torch 2.16.0 finds no such device", reason_code="no_gpu"), []
     monkeypatch.setattr("dcnr.pnode.process.gpu.may_have_gpu", lambda device: True)
     monkeypatch.setattr("dcnr.pnode.process.gpu.examine", lambda device, limit_bytes: missing)
     options = PNodeOptions(bootstrap=(), home=tmp_path, device=device, tell=told.append)
     TrainingWorkers(options, tmp_path, pack=None, throttle=None, disk_bytes=None)._test_gpu()
     assert (bool(told), GpuReport.load(tmp_path) is not None) == (is_told, is_told)
+
+
+def test_a_failure_keeps_its_code_when_a_later_process_repeats_it(tmp_path):
+    GpuProcess("cuda:0", 0, tmp_path).end("it is slow", "gpu_unsuited")
+    GpuProcess("cuda:0", 0, tmp_path).end("it is slow")
+    (check,) = check_gpu(tmp_path)
+    assert "tried again in the next session" in check.fix
 
 
 def test_the_status_is_kept_for_the_doctor(tmp_path):

@@ -119,8 +119,9 @@ def test_a_lost_member_is_named_as_the_reason_and_the_others_free_their_parts():
     session = Session(mlp(), SMALL, mlp_rows())
     process = group(session, (1, 2))
     process.machines["b"].lost = True
-    with pytest.raises(ComputeError, match=f"^{t.MEMBER_LOST}"):
+    with pytest.raises(ComputeError, match=f"^{t.MEMBER_LOST}") as raised:
         process.compute(1, 0)
+    assert raised.value.reason_code == "member_lost"
     assert process.machines["a"].part._held is not None
     assert process.run(t.Close()) == t.Closed()
     assert process.machines["a"].part._held is None

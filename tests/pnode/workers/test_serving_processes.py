@@ -254,6 +254,7 @@ async def test_a_process_that_hangs_is_ended_although_nobody_asks_it(home, start
     one.child.send_signal(signal.SIGSTOP)
     await asyncio.wait_for(serving, 60)
     assert (served.states[-1].state, served.states[-1].reason) == ("failed", f"{HUNG}: it used no CPU time for 2 s")
+    assert served.states[-1].reason_code == "worker_hung"
     assert one.child.returncode == -signal.SIGKILL
 
 

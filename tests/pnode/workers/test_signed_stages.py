@@ -118,8 +118,9 @@ def test_an_audit_names_the_stage_that_has_lied_from_its_first_token(liar):
 
 @pytest.mark.parametrize("liar", range(3))
 def test_a_stage_refuses_other_data_than_its_sender_has_signed(liar):
-    with pytest.raises(ProtocolError, match=f"{UNUSABLE if liar == 2 else REFUSED}.*differs? from"):
+    with pytest.raises(ProtocolError, match=f"{UNUSABLE if liar == 2 else REFUSED}.*differs? from") as raised:
         respond(stages_of("gpt", liar, framing=1), [ASK])
+    assert raised.value.reason_code == ("stage_unusable" if liar == 2 else "stage_refused")
 
 
 def queries(**changes):

@@ -137,7 +137,7 @@ class FakeLinks:
     def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
         self.done.append((f"dial {peer}", addresses))
 
-    def close(self, peer: PeerId, reason: str) -> None:
+    def close(self, peer: PeerId, reason: str, reason_code: str = "") -> None:
         self.done.append((f"close {peer}", reason))
 
     async def stop(self) -> None:
@@ -207,7 +207,7 @@ class FakeTransfer:
         if peer == "away":
             raise Unreachable("it does not answer")
         if sha256 not in self.objects:
-            raise CorruptObject("its hash is wrong")
+            raise CorruptObject("its hash is wrong", reason_code="token_expired")
         return self.objects[sha256]
 
     async def put_object(
@@ -446,7 +446,7 @@ def test_a_pnode_registers_before_it_dials_and_keeps_the_name_it_asked_for(tmp_p
 
     async def register(address: str) -> Registered:
         if address not in answers:
-            raise Unreachable(f"nobody at {address}")
+            raise Unreachable(f"nobody at {address}", reason_code="no_orchestrator")
         descriptor = Descriptor(
             peer=PeerId(answers[address]),
             incarnation=ME,
@@ -462,7 +462,7 @@ def test_a_pnode_registers_before_it_dials_and_keeps_the_name_it_asked_for(tmp_p
 
     async def drive(world: World) -> None:
         down = await world.ends_in(Dial(peer=PeerId(""), addresses=("h:1",)), LinkDown)
-        assert down == LinkDown(peer=PeerId(""), reason="nobody at h:1", address="h:1")
+        assert down == LinkDown(peer=PeerId(""), reason="nobody at h:1", reason_code="no_orchestrator", address="h:1")
         world.machine.answer = lambda e: [Dial(peer=PeerId(""), addresses=("h:1", "h:2"))] * isinstance(e, Tick)
         world.driver.post(Tick())
         await world.until(lambda: ("dial orch", ("h:2",)) in world.links.done)
@@ -516,7 +516,9 @@ def test_a_pnode_persists_its_own_files_and_keeps_those_of_others(tmp_path: Path
         assert await asyncio.to_thread(world.home.snapshot, SESSION, sha256) == data
         await asyncio.to_thread(world.home.discard_snapshots, SESSION, frozenset())
         for effect in (Download(size_bytes=5, **common), Upload(size_bytes=5, **common)):
-            assert isinstance(await world.ends_in(effect, *ended), TransferFailed)
+            failed = await world.ends_in(effect, *ended)
+            assert isinstance(failed, TransferFailed)
+            assert failed.reason_code == ("token_expired" if isinstance(effect, Download) else "")
 
     world.run(drive)
     assert (tmp_path / "fence.json").read_bytes() == b"{}"

@@ -117,7 +117,7 @@ async def test_a_process_that_hangs_is_replaced(tmp_path):
     assert (await pnode.submit(task)).reason == "no session is open here"
     pnode.processes[0].send_signal(signal.SIGSTOP)
     for failed in await asyncio.wait_for(asyncio.gather(pnode.submit(task), pnode.submit(task)), 60):
-        assert failed.reason == f"{HUNG}: it used no CPU time for 2 s"
+        assert (failed.reason, failed.reason_code) == (f"{HUNG}: it used no CPU time for 2 s", "worker_hung")
     assert await asyncio.to_thread(pnode.processes[0].wait) == -signal.SIGKILL
     assert await pnode.run(t.Close()) == t.Closed()
 

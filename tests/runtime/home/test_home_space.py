@@ -82,7 +82,9 @@ def test_a_write_evicts_before_it_lands_and_is_refused_if_only_needed_files_are_
     ):
         with pytest.raises(OSError, match=r"the disk limit of 2\.4 MiB has no room"):
             write()
-    assert home.weights.reserve({C: MIB}, ())[1].startswith("its disk limit of 2.4 MiB has no room for the model")
+    _, problem, reason_code = home.weights.reserve({C: MIB}, ())
+    assert problem.startswith("its disk limit of 2.4 MiB has no room for the model")
+    assert reason_code == "disk_limit"
     assert home.weights.spare_bytes() < MIB
     assert (home.scan().refused, large_files(home)) == (True, {"guarded/s/1", "guarded/s/2"})
     home.discard_peer_snapshots(SESSION, frozenset([A]))
@@ -105,7 +107,7 @@ def test_hard_links_to_a_store_take_no_space(home: HomeFolder, tmp_path: Path) -
     (tmp_path / f"{A}.safetensors").write_bytes(DATA)
     home.weights.nearby = (tmp_path,)
     leave_room_for(home, 0)
-    assert home.weights.reserve({A: MIB}, ()) == ((A,), "")
+    assert home.weights.reserve({A: MIB}, ()) == ((A,), "", "")
     assert home.scan().room_bytes > 0
 
 

@@ -37,9 +37,9 @@ def files(tmp_path: Path) -> WeightFiles:
 
 def test_the_least_recently_used_objects_that_are_not_in_use_make_room(files: WeightFiles) -> None:
     files.limit_bytes = 3000
-    assert files.reserve({D: 1000}, (A,)) == ((C, A), "")
+    assert files.reserve({D: 1000}, (A,)) == ((C, A), "", "")
     files.limit_bytes = 0
-    assert files.reserve({}, (A,)) == ((A,), "")
+    assert files.reserve({}, (A,)) == ((A,), "", "")
 
 
 def test_a_further_file_evicts_unused_objects_unless_that_is_not_enough(files: WeightFiles) -> None:
@@ -62,12 +62,12 @@ def test_a_gpus_copy_makes_room_for_other_work_but_not_for_another_copy(limit: s
     (tmp_path / "serving" / f"{D}.packed").write_text(f"{A}.safetensors\n")
     (copy := tmp_path / "serving" / f"{D}.gguf").write_bytes(bytes(copy_bytes))
     (files if limit == "cache" else space).limit_bytes = 3 * copy_bytes // 2
-    assert (files.reserve({}, (A,)), files.make_room(copy_bytes), copy.exists()) == (((A,), ""), False, True)
+    assert (files.reserve({}, (A,)), files.make_room(copy_bytes), copy.exists()) == (((A,), "", ""), False, True)
     if limit == "disk":
         assert "has no room" in files.reserve({B: 2 * copy_bytes}, (A,))[1]
     assert "too full" in files.reserve({B: 1 << 60}, (A,))[1]
     assert copy.exists(), "it stays if that would not help"
-    assert (files.reserve({B: copy_bytes}, (A,)), copy.exists()) == (((A,), ""), False)
+    assert (files.reserve({B: copy_bytes}, (A,)), copy.exists()) == (((A,), "", ""), False)
 
 
 def test_packed_weights_count_and_are_evicted_like_objects(files: WeightFiles, tmp_path: Path) -> None:
@@ -76,12 +76,12 @@ def test_packed_weights_count_and_are_evicted_like_objects(files: WeightFiles, t
         file.write_bytes(f"{C}.safetensors\n".encode().ljust(1000))
         os.utime(file, (1.5, 1.5))
     files.limit_bytes = 3000
-    assert (files.reserve({}, ()), packed.exists(), abandoned.exists()) == (((B, C), ""), True, False)
+    assert (files.reserve({}, ()), packed.exists(), abandoned.exists()) == (((B, C), "", ""), True, False)
     files.limit_bytes = 1000
-    assert (files.reserve({}, (C,)), packed.exists()) == (((C,), ""), True), "the model is in use"
-    assert (files.reserve({}, ()), packed.exists()) == (((), ""), True), "it may be all that is needed"
+    assert (files.reserve({}, (C,)), packed.exists()) == (((C,), "", ""), True), "the model is in use"
+    assert (files.reserve({}, ()), packed.exists()) == (((), "", ""), True), "it may be all that is needed"
     files.limit_bytes = 0
-    assert (files.reserve({}, ()), packed.exists()) == (((), ""), False)
+    assert (files.reserve({}, ()), packed.exists()) == (((), "", ""), False)
 
 
 def test_packed_weights_are_deleted_if_a_file_that_they_were_made_from_is_unneeded(
@@ -122,7 +122,7 @@ def test_replaced_objects_stay_to_be_passed_on_until_other_work_needs_their_room
     assert set(home.weights.reserve(SIZES, SIZES, [BASE])[0]) == SIZES.keys()
     assert home.scan().room_bytes > 4 * MIB
     home.keep_snapshot(SessionId("a" * 32), B, bytes(2 * MIB))
-    objects, problem = home.weights.reserve(SIZES, SIZES, [BASE])
+    objects, problem, _ = home.weights.reserve(SIZES, SIZES, [BASE])
     assert (A in objects, len(LARGE.keys() - objects), problem) == (True, 2, "")
     assert all(map(home.weights.verified, SIZES)), "nothing is downloaded again"
     assert all(map(HomeObjects(home.path).cached, SIZES))
@@ -152,7 +152,7 @@ def test_unused_weights_make_room_for_those_that_will_be_packed(home: HomeFolder
 
 
 def test_a_full_disk_evicts_and_then_says_what_is_missing(files: WeightFiles, tmp_path: Path) -> None:
-    objects, problem = files.reserve({D: 2 * shutil.disk_usage(tmp_path).total}, (A,))
+    objects, problem, _ = files.reserve({D: 2 * shutil.disk_usage(tmp_path).total}, (A,))
     assert objects == (A,)
     assert problem.startswith("the disk of its home folder is too full for the model: its weights need ")
 

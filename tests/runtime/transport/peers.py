@@ -28,12 +28,15 @@ class Recorder:
     def __init__(self) -> None:
         self.told: list[tuple[Any, ...]] = []
         self.refuse: str | None = None
+        self.reason_code = ""
+        """That of the link that has ended last."""
         self._changed = asyncio.Event()
 
     def link_up(self, peer: PeerId, incarnation: Incarnation, role: str, address: str) -> None:
         self._tell("up", peer, incarnation)
 
-    def link_down(self, peer: PeerId, reason: str) -> None:
+    def link_down(self, peer: PeerId, reason: str, reason_code: str = "") -> None:
+        self.reason_code = reason_code
         self._tell("down", peer, reason)
 
     def received(self, peer: PeerId, incarnation: Incarnation, message: Message) -> None:

@@ -253,6 +253,10 @@ async def test_the_store_judges_a_forwarded_call_by_what_it_knows_of_the_machine
         store.community.blocked = frozenset({ann.id})
         with pytest.raises(Refused, match="was excluded"):
             await machine.call(SessionQuery())
+        async with OrchestratorClient(store.address, security=ann.security) as direct:
+            with pytest.raises(Refused, match="can admit it again") as raised:
+                await direct.call(SessionQuery())
+        assert raised.value.reason_code == "excluded"
 
 
 async def test_only_a_standby_can_call_for_another_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -32,7 +32,7 @@ OWN = Capabilities(
 class Echo:
     def execute(self, parcel):
         if parcel[0] == "fail":
-            raise ComputeError("it does not fit", "head")
+            raise ComputeError("it does not fit", "head", reason_code="no_kernels")
         return parcel
 
 
@@ -60,7 +60,7 @@ async def test_a_member_answers_its_leader_and_nobody_else():
         assert await asyncio.to_thread(client.call, parcel) == parcel
         with pytest.raises(ComputeError, match="does not fit") as failed:
             await asyncio.to_thread(client.call, ("fail", []))
-        assert failed.value.vnode == "head"
+        assert (failed.value.vnode, failed.value.reason_code) == ("head", "no_kernels")
         with pytest.raises(Unreachable):
             await asyncio.to_thread(stranger.call, parcel)
     finally:

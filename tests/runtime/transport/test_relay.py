@@ -72,8 +72,9 @@ async def test_tensors_pass_a_relay_both_ways() -> None:
             (frame,) = receiver.events.messages()
             assert replace(frame, tensor=replace(frame.tensor, handle=0)) == frame_of(value, digest=digest)
             assert np.array_equal(receiver.value(frame), value)
-        a.hub.close(b.id, "enough")
+        a.hub.close(b.id, "enough", "surplus_link")
         await b.events.count("down", 1)
+        assert b.events.reason_code == "surplus_link"
         assert b.events.kinds("down") == [("down", a.id, "closed by the peer: enough")]
 
 

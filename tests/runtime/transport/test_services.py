@@ -333,6 +333,14 @@ async def test_objects_go_up_and_come_down_equal(size: int) -> None:
             assert await client.get_dataset_object(_shard(data)) == data
 
 
+async def test_a_refused_upload_has_the_code_of_its_refusal() -> None:
+    async with serving() as service, DataClient(lambda peer: service.address) as client:
+        service.data.failures.append(Refused("in other words", reason_code="token_expired"))
+        with pytest.raises(Refused) as raised:
+            await client.put_object(PeerId("p"), SessionId("s"), SHA256_OF_X, "token", b"x")
+    assert raised.value.reason_code == "token_expired"
+
+
 async def test_session_objects_are_found_under_their_storage_key_at_the_peer_resolved() -> None:
     async with serving() as service:
         data, sha256 = b"weights", Sha256(hashlib.sha256(b"weights").hexdigest())

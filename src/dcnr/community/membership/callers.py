@@ -141,6 +141,13 @@ def authorize(caller: Caller, call: str, charter: Charter) -> None:
     """Raises :class:`Refused` if the caller may not make this call, and :class:`Unavailable` if that is not known yet."""
     access = _KEPT_DOCUMENTS if charter.trusted_documents and call in _DOCUMENT_CALLS else ACCESS[call]
     if caller.roles.isdisjoint(access.roles):
+        if call in ("Register", "Link") or (caller.has_joined and not caller.roles):
+            raise Refused(
+                "this machine is not a member of the community, or was excluded with the invite by which it joined, "
+                "as when its owner is removed. With a new invite it can join: `dcnr leave` ends its PNode if one runs, "
+                "then `dcnr join INVITE`",
+                reason_code="excluded",
+            )
         raise Refused(_lacks_role(caller, call, access))
     if may_read(caller.reader or GUEST, access.privacy):
         return
@@ -154,12 +161,6 @@ def authorize(caller: Caller, call: str, charter: Charter) -> None:
 
 def _lacks_role(caller: Caller, call: str, access: Access) -> str:
     key = caller.key.hex()
-    if call in ("Register", "Link") or (caller.has_joined and not caller.roles):
-        return (
-            "this machine is not a member of the community, or was excluded with the invite by which it joined, "
-            "as when its owner is removed. With a new invite it can join: `dcnr leave` ends its PNode if one runs, "
-            "then `dcnr join INVITE`"
-        )
     if access is _GOVERNORS:
         return f"only governors decide about this ({call}), and your key is not one: {key}"
     if access.roles.isdisjoint((PRODUCER, MEMBER)):

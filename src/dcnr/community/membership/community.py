@@ -196,7 +196,8 @@ class Community:
             raise ProtocolError("the caller has the id of another peer")
         if peer in self.blocked:
             raise Refused(
-                f"peer {peer} was excluded from community {self.id[:12]}: its producers and governors can admit it again"
+                f"peer {peer} was excluded from community {self.id[:12]}: its producers and governors can admit it again",
+                reason_code="excluded",
             )
         roles = self.roles(PeerId(peer), signed.key, proof.admission)
         invite = self._invite_in(proof.admission, PeerId(peer), signed.key.hex())

@@ -106,9 +106,9 @@ class Contacts(dict[PeerId, Contact]):
     def send(self, peer: PeerId, message: m.Message) -> None:
         self.out.append(Send(peer=peer, message=message))
 
-    def close(self, peer: PeerId, reason: str) -> None:
+    def close(self, peer: PeerId, reason: str, reason_code: str = "") -> None:
         self.lose(peer)
-        self.out.append(Close(peer=peer, reason=reason))
+        self.out.append(Close(peer=peer, reason=reason, reason_code=reason_code))
 
     def affords(self, now: Instant, peer: PeerId, cost: float = 1.0) -> bool:
         """Charge a message to a peer's rate limit, and return whether to handle it. A peer that exceeds the limit loses its link."""

@@ -280,7 +280,7 @@ class Gossip:
         old_s = SWEEP_ROUNDS * self._limits.gossip_interval_s
         idle = [p for p in neighbours if now - self._contacts[p].since > old_s and not self._in_use(p)]
         for peer in self._rng.sample(idle, max(0, len(neighbours) - 2 * _MIN_NEIGHBOURS)):
-            self._contacts.close(peer, SURPLUS)
+            self._contacts.close(peer, SURPLUS, reason_code="surplus_link")
 
     # --- messages -------------------------------------------------------------------------------------------
 

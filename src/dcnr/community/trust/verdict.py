@@ -12,7 +12,6 @@ from dcnr.community.trust.receipts import StepReceipt
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.protocol.messages.auditing import Deviation
 from dcnr.protocol.messages.base import Signed
-from dcnr.reason_codes import WithReasonCode
 
 PASSED, FAILED, WITHHELD, UNAUDITED = "passed", "failed", "withheld", "unaudited"
 CONSISTENT = "consistent"
@@ -36,13 +35,14 @@ OBSTACLES: Mapping[str, str] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AuditorOutcome(WithReasonCode):
+class AuditorOutcome:
     """One auditor's result: its parsed receipts, up to the first step that differs, or the ``reason`` why it could not compute them."""
 
     auditor: PeerId
     claims: tuple[StepReceipt, ...] = ()
     receipts: tuple[Signed, ...] = ()
     reason: str = ""
+    reason_code: str = ""
     withheld: bool = False
     """Whether the audited PNode failed to hand over the tensors that it had received."""
     unreachable: bool = False

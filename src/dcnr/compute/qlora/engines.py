@@ -37,7 +37,8 @@ def _tested_engine(threads: int, target_name: str) -> Engine:
             expected = kernel_family(family).training_answer
             if found != expected:
                 raise ComputeError(
-                    f"{NO_KERNELS}: the known-answer test of the family {family} gave {found}, expected {expected}"
+                    f"{NO_KERNELS}: the known-answer test of the family {family} gave {found}, expected {expected}",
+                    reason_code="no_kernels",
                 )
 
     try:

@@ -54,7 +54,7 @@ class KernelProgram:
     def __init__(self, model: Model, segment: Segment, base: FrozenBase, workspace: Workspace) -> None:
         assert workspace.backend.target is not None
         if reason := why_wrong(model.tensor_types, workspace.backend.target, training=True):
-            raise ComputeError(f"{NO_KERNELS}: {reason}")
+            raise ComputeError(f"{NO_KERNELS}: {reason}", reason_code="no_kernels")
         self._model, self._segment, self._workspace = model, segment, workspace
         self._adapters = AdapterBuffers(model, segment)
         self._common: dict[str, Any] = {

@@ -97,7 +97,7 @@ class LinkEnd:
     def link_up(self, peer: PeerId, incarnation: Incarnation, role: str, address: str) -> None:
         self.linked.set()
 
-    def link_down(self, peer: PeerId, reason: str) -> None:
+    def link_down(self, peer: PeerId, reason: str, reason_code: str = "") -> None:
         self.tensors.put_nowait(reason)
 
     def received(self, peer: PeerId, incarnation: Incarnation, message: Message) -> None:

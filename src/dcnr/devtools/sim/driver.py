@@ -155,7 +155,7 @@ class Driver(Timeline):
             case e.Knock():
                 self.network.knock(process, effect)
             case e.Close(peer=peer, reason=reason):
-                self.network.close(process, peer, reason)
+                self.network.close(process, peer, reason, effect.reason_code)
             case e.Emit():
                 pass
             case e.Exit(reason=reason):

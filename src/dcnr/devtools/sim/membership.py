@@ -328,7 +328,7 @@ class SimulatedCommunity:
             elif isinstance(effect, Persist):
                 peer.home[effect.key] = effect.data
             elif isinstance(effect, Close) and (other := self._drop(peer, effect.peer)) is not None:
-                self.after(self._latency(), self._unlink, other, peer, effect.reason)
+                self.after(self._latency(), self._unlink, other, peer, effect.reason, effect.reason_code)
         peer.out.clear()
 
     def _send(self, peer: GossipPeer, target: PeerId, message: m.Message) -> None:
@@ -390,10 +390,10 @@ class SimulatedCommunity:
             peer.idle -= not (peer.orchestrates or other.orchestrates)
         return other
 
-    def _unlink(self, peer: GossipPeer, other: GossipPeer, reason: str = "silent") -> None:
+    def _unlink(self, peer: GossipPeer, other: GossipPeer, reason: str = "silent", reason_code: str = "") -> None:
         if peer.alive and peer.links.get(other.id) is other:
             self._drop(peer, other.id)
-            peer.gossip.handle(Instant(self.now), LinkDown(peer=other.id, reason=reason))
+            peer.gossip.handle(Instant(self.now), LinkDown(peer=other.id, reason=reason, reason_code=reason_code))
             self._perform(peer)
 
     def _evaluate(self, orchestrator: GossipPeer) -> None:

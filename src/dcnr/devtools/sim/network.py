@@ -267,19 +267,21 @@ class Network:
 
     # --- closing -------------------------------------------------------------------------------------------
 
-    def close(self, process: Process, peer: PeerId, reason: str) -> None:
+    def close(self, process: Process, peer: PeerId, reason: str, reason_code: str = "") -> None:
         """Close a process's end of its link to ``peer``, if it has one. The other end notices it by :meth:`break_link`."""
         if (link := process.links.get(peer)) is not None:
-            self._close_end(link, process, reason)
-            self.break_link(link, reason)
+            self._close_end(link, process, reason, reason_code)
+            self.break_link(link, reason, reason_code=reason_code)
 
-    def _close_end(self, link: Link, process: Process, reason: str) -> None:
+    def _close_end(self, link: Link, process: Process, reason: str, reason_code: str = "") -> None:
         peer = link.other(process).peer
         if process.links.get(peer) is link:
             del process.links[peer]
-            self._world.notify(process, LinkDown(peer=peer, reason=reason))
+            self._world.notify(process, LinkDown(peer=peer, reason=reason, reason_code=reason_code))
 
-    def break_link(self, link: Link, reason: str, slow: bool = False, flush: bool = False) -> None:
+    def break_link(
+        self, link: Link, reason: str, slow: bool = False, flush: bool = False, reason_code: str = ""
+    ) -> None:
         """Break a link. Each direction loses later messages from its own moment on, and each end notices it at its own time.
 
         ``slow``: one end only notices seconds later. ``flush``: what was sent before still arrives.
@@ -299,7 +301,7 @@ class Network:
             noticed_us = cut + world.random.randint(0, 50_000)
             if slow and position == slow_end:
                 noticed_us += world.random.randint(500_000, 4_000_000)
-            world.at_us(noticed_us, partial(self._close_end, link, process, reason))
+            world.at_us(noticed_us, partial(self._close_end, link, process, reason, reason_code))
 
     def died(self, process: Process, slow: bool, flush: bool) -> None:
         """Close all links of a process that has ended. With ``slow``, its peers notice it later."""

@@ -95,14 +95,14 @@ class ServingProcesses:
         else:
             self.end(process, replica)
 
-    def end(self, process: Process, replica: ServingProcess, reason: str = "") -> None:
+    def end(self, process: Process, replica: ServingProcess, reason: str = "", reason_code: str = "") -> None:
         """End a serving process. With a ``reason`` it is reported as failed."""
         serving = replica.model.serving
         if process.servings.get(serving) is not replica:
             return
         del process.servings[serving]
         self._fail_requests(replica, Unavailable(_ENDED))
-        event = e.Served(serving=serving, state="failed" if reason else "ended", reason=reason)
+        event = e.Served(serving=serving, state="failed" if reason else "ended", reason=reason, reason_code=reason_code)
         self._later(lambda: self._world.deliver(process, event), process)
 
     def died(self, process: Process, *, slow: bool) -> None:
@@ -246,7 +246,8 @@ class ServingProcesses:
                     return output
                 output = replica.stage.run(*output)
             except ProtocolError as error:
-                self.end(host, replica, f"{UNUSABLE if replica is first else REFUSED}: {error}")
+                words, code = (UNUSABLE, "stage_unusable") if replica is first else (REFUSED, "stage_refused")
+                self.end(host, replica, f"{words}: {error}", code)
                 break
             if output and not own:
                 own = output[2][0]

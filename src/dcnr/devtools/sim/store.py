@@ -370,7 +370,8 @@ class DataService:
             if active():
                 self._uploads.discard(call)
                 if isinstance(outcome, Refused):
-                    world.deliver(process, e.TransferFailed(id=effect.id, reason=str(outcome), unreachable=True))
+                    failed = e.TransferFailed(id=effect.id, reason=str(outcome), unreachable=True)
+                    world.deliver(process, replace(failed, reason_code=outcome.reason_code))
                 elif isinstance(outcome, str):
                     world.deliver(process, e.TransferFailed(id=effect.id, reason=outcome, unreachable=unreachable))
                 else:

@@ -287,7 +287,7 @@ class Auditors:
             self._answer_searches()
 
         for other in [other for other in self._running.values() if other.auditor == auditor and other.audit.idle]:
-            other.lost(PREEMPTED)
+            other.lost(PREEMPTED, reason_code="audit_preempted")
         kind = Recomputation if audit.across is None else ToleranceCheck
         running = kind(effects=self._effects, audit=audit, auditor=auditor, feed=feed, then=over, doubted=doubted)
         self._running[running.id] = running

@@ -14,7 +14,6 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import UNREADABLE_WEIGHTS
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.protocol import messages as m
-from dcnr.reason_codes import LEFT_OUT
 
 _OF_A_MEMBER = "a member's, which only gets her own questions, those that people have opened, and prompts with `--audience members`"
 _OF_A_GUEST = "a guest's, which gets no questions of people, and only prompts with `--audience public`"
@@ -52,7 +51,7 @@ def distinct(effects: Effects, privacies: Iterable[Privacy]) -> list[Privacy]:
 def left_out(effects: Effects, privacy: Privacy) -> dict[PeerId, str]:
     """The PNodes that may not read requests of this privacy, each with the reason."""
     return {
-        peer: f"{'a member' if node.person else 'a guest'}'s machine, which {LEFT_OUT}"
+        peer: f"{'a member' if node.person else 'a guest'}'s machine, which may not read the request"
         for peer, node in effects.nodes.items()
         if not reads(effects, node, privacy)
     }

@@ -434,6 +434,7 @@ class ServedModels:
         elif not replicas:
             too_large = why_hopeless(weights)
             reason = too_large or reason
+        reason_code = served.reason_code if why == served.reason and (reason or unserved) and not too_large else ""
         distrusted = tuple(sorted({*nodes.distrusted, *(peer for peer, node in nodes.items() if node.quarantine)}))
         changed = tuple(m.ChangedStanding(peer=peer, reader=self._reader(peer)) for peer in self._changed_until)
         coarse = (
@@ -478,6 +479,7 @@ class ServedModels:
                 queued=queued,
                 too_large=bool(too_large),
                 unserved=unserved,
+                reason_code=reason_code,
                 person="" if asked.reader is None else asked.reader.person,
                 changed=changed,
             )

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from dcnr.community.membership.roster import Node
 from dcnr.community.trust.expiry import NO_TRUSTED_PNODE
 from dcnr.community.trust.readers import GUEST, TRUSTED_DATA, Privacy, may_read, strictest
+from dcnr.errors import Unavailable
 from dcnr.ids import PeerId
 from dcnr.orchestrator.community.rules import reads, trusts
 from dcnr.orchestrator.effects import Effects
@@ -34,7 +35,6 @@ from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
 from dcnr.protocol import messages as m
 from dcnr.protocol.machine import Instant
 from dcnr.protocol.messages.inference import FINGERPRINT_DIGITS, auditor_id
-from dcnr.reason_codes import AUDITED_MEMBERS
 
 _YIELDED = "training or another model needs the memory"
 _UNCHECKED_FAILURE = "untrusted, and its replica has failed, for a reason that `dcnr events` shows"
@@ -87,6 +87,7 @@ class ReplicaSet:
     untrusted: UntrustedSplits = field(init=False)
     reason: str = ""
     """The reason why no further replica could be added."""
+    reason_code: str = ""
     privacies: Sequence[Privacy] = (TRUSTED_DATA,)
     """The privacies of the requests that clients have announced, the strictest first."""
     current: bool = False
@@ -350,17 +351,18 @@ class ReplicaSet:
         """Adds a replica for the first of these privacies for which a PNode can take one, and returns whether it has."""
         effects, candidates = self.effects, map(self._best, privacies)
         candidate = strictest_reason = next(candidates)
-        if isinstance(strictest_reason, str):
-            candidate = next((other for other in candidates if not isinstance(other, str)), strictest_reason)
-        self.reason = strictest_reason if isinstance(strictest_reason, str) else ""
-        if not isinstance(candidate, str):
+        self.reason = self.reason_code = ""
+        if isinstance(strictest_reason, Unavailable):
+            self.reason, self.reason_code = str(strictest_reason), strictest_reason.reason_code
+            candidate = next((other for other in candidates if not isinstance(other, Unavailable)), strictest_reason)
+        if not isinstance(candidate, Unavailable):
             self._add(candidate)
         elif not self.replicas:
             self._readmit_rejected()
             self._end_orphans()
         # A search looks at every PNode, of which there may be thousands.
         self._search_at = Instant(max(self._search_at, effects.now) + len(effects.nodes) // 100 * 0.1)
-        return not isinstance(candidate, str)
+        return not isinstance(candidate, Unavailable)
 
     def _readmit_rejected(self) -> None:
         """Lets the rejected PNodes serve again, except those whose substitutes may still wait for the memory of ending stages."""
@@ -492,9 +494,9 @@ class ReplicaSet:
             # Half of its memory stays free for training.
             twice = replace(need, size_bytes=2 * need.size_bytes)
             without = {*self.replicas, *self._avoided, *beside}
-            candidate = choose_pnode(twice, effects, without, self.recent_failures(), longest=True)
-            if isinstance(candidate, Node):
-                self._add(candidate)
+            node = choose_pnode(twice, effects, without, self.recent_failures(), longest=True)
+            if isinstance(node, Node):
+                self._add(node)
 
     def _move_to_trusted(self) -> None:
         """Splits a model that only untrusted PNodes serve between trusted ones. If those only suffice with the memory of the model's
@@ -573,7 +575,7 @@ class ReplicaSet:
             self._add(candidate)
         return isinstance(candidate, Node)
 
-    def _best(self, privacy: Privacy) -> Node | Split | str:
+    def _best(self, privacy: Privacy) -> Node | Split | Unavailable:
         """Where to add a replica for requests of a privacy: a trusted PNode, else pipeline stages for the first replica or a batch job,
         else the same with the untrusted PNodes that may read them; or why nowhere. The first replica goes where the context is longest, and
         further ones where they are fastest."""
@@ -592,19 +594,26 @@ class ReplicaSet:
                 or self._split_as_before(free)
                 or divide(layout, need, effects, free)
             ):
-                return split
+                return Unavailable(split) if isinstance(split, str) else split
         if effects.community is None or self.making_room:
-            return candidate
+            return Unavailable(candidate)
         closed = left_out(effects, privacy)
         candidate = choose_pnode(need, effects, without, failed | closed, trusted=False)
-        if isinstance(candidate, Node) or not splits:
+        if isinstance(candidate, Node):
             return candidate
+        reason_code = "left_out" if any(effects.nodes[peer].usable for peer in closed.keys() - without) else ""
+        if not splits:
+            return Unavailable(candidate, reason_code=reason_code)
         former = self.former.get(need.model)
         if not any(node.usable and node.operator and not node.leaving for node in effects.nodes.values()):
             candidate = f"{candidate}; {NO_TRUSTED_PNODE}"
         elif self._members_could_serve(closed):
-            candidate = f"{candidate}; {AUDITED_MEMBERS}"
-        return self.untrusted.place({*omitted, *closed}, former.replica.parts if former else ()) or candidate
+            candidate = f"{candidate}; a trusted PNode could audit the machines of members"
+            reason_code = "members_left_out"
+        placed = self.untrusted.place({*omitted, *closed}, former.replica.parts if former else ())
+        if isinstance(placed, str):
+            return Unavailable(placed)
+        return placed or Unavailable(candidate, reason_code=reason_code)
 
     def _members_could_serve(self, closed: Collection[PeerId]) -> bool:
         """Whether one of these PNodes, which may not read some requests, is a member's that could serve under audit."""

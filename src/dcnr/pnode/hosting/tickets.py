@@ -140,7 +140,7 @@ class Hosts(dict[SessionId, Host]):
     def obey(self, plan: Budget[Hashable]) -> None:
         for host in [host for host in self.values() if host in plan.missing]:
             self.drop(host)
-            self._answer(host.owner, host.tickets, PREEMPTED, plan.missing[host])
+            self._answer(host.owner, host.tickets, PREEMPTED, plan.missing[host], reason_code="audit_preempted")
 
     def open_passes(self) -> int:
         return sum(host.open_passes() for host in self._users())
@@ -189,7 +189,7 @@ class Hosts(dict[SessionId, Host]):
         elif tickets.session in self._former:
             host.snapshots.inherit(self._former[tickets.session])
         if no_room := self.reserve_disk(tickets.session, host.disk_bytes()):
-            self._answer(peer, tickets, no_room)
+            self._answer(peer, tickets, no_room, reason_code="disk_limit")
             return
         if missing := self._take_memory(host):
             free = host.reserved_bytes - missing
@@ -307,13 +307,16 @@ class Hosts(dict[SessionId, Host]):
         self.used(host)
         self._answer(host.owner, host.tickets)
 
-    def _answer(self, peer: PeerId, tickets: m.Tickets, reason: str = "", missing: int = 0) -> None:
+    def _answer(
+        self, peer: PeerId, tickets: m.Tickets, reason: str = "", missing: int = 0, reason_code: str = ""
+    ) -> None:
         answer = m.TicketAnswer(
             session=tickets.session,
             epoch=tickets.epoch,
             instance=tickets.instance,
             accepted=not reason,
             reason=reason,
+            reason_code=reason_code,
             missing_bytes=missing,
         )
         self._out.append(Send(peer=peer, message=answer))
@@ -427,7 +430,7 @@ class Hosts(dict[SessionId, Host]):
         """Frees the memory of idle audits for work that arrives."""
         for host in [host for host in self.values() if host.tickets.preemptible]:
             self.drop(host)
-            self._answer(host.owner, host.tickets, PREEMPTED)
+            self._answer(host.owner, host.tickets, PREEMPTED, reason_code="audit_preempted")
 
     def drop_audits_of(self, orchestrator: PeerId) -> None:
         """Frees the memory of the audits of an orchestrator whose link has closed. It gives them up, or has crashed and forgotten them."""

@@ -91,6 +91,7 @@ class LocalReplicas:
                 state=model.state,
                 progress=model.status.progress,
                 reason=model.ending or model.status.reason,
+                reason_code=model.status.reason_code,
                 serving_class=model.status.serving_class,
                 tokens_per_s=model.status.tokens_per_s,
                 open=model.status.open,

@@ -7,7 +7,6 @@ With ``THREADS int8 HOME DISK_BYTES`` it trains on an int8 base, without torch, 
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 import threading
@@ -91,7 +90,7 @@ class _TaskRunner:
             if kind == frames.END:
                 # dict.pop is atomic, so either this thread or the one that computes gets the task.
                 if self._waiting.pop(task, None) is not None:
-                    self._send(frames.END, task, _failure("cancelled"))
+                    self._send(frames.END, task, frames.failure("cancelled"))
                 continue
             request = self._waiting[task] = tasks.unpack(data, self._keep)
             if isinstance(request, tasks.Open):  # In a group, most of them wait for other machines.
@@ -126,7 +125,7 @@ class _TaskRunner:
                     done = replace(done, result=self._without_wait(done.result))
             self._send(frames.STATE if closed else frames.DATA, task, tasks.pack(done.result, self._view))
         else:
-            self._send(frames.END, task, _failure(done.reason, done.vnode or ""))
+            self._send(frames.END, task, frames.failure(done.reason, done.reason_code, done.vnode or ""))
         return closed
 
     def _without_wait(self, done: tasks.MicrobatchDone) -> tasks.MicrobatchDone:
@@ -140,10 +139,6 @@ class _TaskRunner:
 
     def _send(self, kind: int, task: int, data: bytes) -> None:
         self._pipes.send(kind, task, data, flush=True)
-
-
-def _failure(reason: str, vnode: str = "") -> bytes:
-    return json.dumps({"reason": reason, "vnode": vnode}).encode()
 
 
 def main() -> int:

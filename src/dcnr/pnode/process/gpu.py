@@ -21,7 +21,6 @@ from dcnr.base.platform import children
 from dcnr.base.platform.durable import read_file, replacing
 from dcnr.errors import ComputeError, UsageError
 from dcnr.protocol.machine import Computed
-from dcnr.reason_codes import code_of
 from dcnr.runtime.driver import frames
 from dcnr.runtime.driver.ports import Parcel
 from dcnr.runtime.process.child import open_pipes
@@ -81,10 +80,7 @@ class GpuReport:
     errors: dict[str, float] = field(default_factory=dict)
     """The largest difference from the CPU in each test, as a share of the tolerance."""
     failure: str = ""
-
-    @property
-    def reason_code(self) -> str:
-        return code_of(self.failure)
+    reason_code: str = ""
 
     def save(self, home: Path) -> None:
         with contextlib.suppress(OSError), replacing(home / STATUS, durable=False) as file:
@@ -105,7 +101,7 @@ def examine(device: str, limit_bytes: int) -> GpuReport:
     try:
         gpu.start()
     except ComputeError as error:
-        return GpuReport(device=device, failure=str(error))
+        return GpuReport(device=device, failure=str(error), reason_code=error.reason_code)
     finally:
         gpu.end()
     return gpu.report
@@ -152,14 +148,16 @@ class GpuProcess:
         finally:
             self.waiting = False
 
-    def end(self, failure: str = "") -> None:
+    def end(self, failure: str = "", reason_code: str = "") -> None:
         process, self._process = self._process, None
         if process is not None:
             process.kill()
             threading.Thread(target=children.end, args=(process,), name="gpu end", daemon=True).start()
         if failure and self._home is not None:
             logger.warning("GPU: the CPU takes over from the GPU for this session: %s", failure)
-            replace(self.report, failure=failure).save(self._home)
+            if (saved := GpuReport.load(self._home)) is not None and saved.failure == failure:
+                return  # A later worker process of the session gets only the text of this failure.
+            replace(self.report, failure=failure, reason_code=reason_code).save(self._home)
 
 
 def _exchange(process: children.ChildProcess, parcel: Parcel, reply: Future[Parcel]) -> None:
@@ -190,7 +188,7 @@ def main() -> int:
             frames.write_parcel(pipes.out, done.result)
         else:
             reason = done.reason.strip().partition("\n")[0][:_REASON_CHARACTERS]
-            pipes.send(frames.END, data=reason.encode(), flush=True)
+            pipes.send(frames.END, data=frames.failure(reason, done.reason_code), flush=True)
 
 
 if __name__ == "__main__":

@@ -30,7 +30,7 @@ def why_no_int8_training() -> str:
 
 def chosen_engines(threads: int) -> Engines:
     """Returns the ``engines`` of an executor that computes in this process, for the target and the kernel cache that the environment
-    names. Their failure begins with :data:`NO_KERNELS`."""
+    names. Their failure has the code ``no_kernels``."""
 
     def engines() -> Engine:
         from dcnr.compute.qlora.engines import int8_engines
@@ -38,10 +38,10 @@ def chosen_engines(threads: int) -> Engines:
         if folder := os.environ.get(KERNEL_CACHE):
             cache_in(Path(folder))
         if reason := why_no_int8_training():
-            raise ComputeError(f"{NO_KERNELS}: {reason}")
+            raise ComputeError(f"{NO_KERNELS}: {reason}", reason_code="no_kernels")
         try:
             return int8_engines(threads, chosen_target())()
         except ComputeError as error:
-            raise ComputeError(f"{NO_KERNELS}: {error}") from error
+            raise ComputeError(f"{NO_KERNELS}: {error}", reason_code="no_kernels") from error
 
     return cache(engines)

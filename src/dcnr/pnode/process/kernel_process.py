@@ -204,7 +204,7 @@ def main() -> int:
         if isinstance(done, Computed):
             frames.write_parcel(pipes.out, done.result)
         else:
-            pipes.send(frames.END, data=done.reason.encode(), flush=True)
+            pipes.send(frames.END, data=frames.failure(done.reason, done.reason_code), flush=True)
 
 
 if __name__ == "__main__":

@@ -52,7 +52,8 @@ def main() -> int:
     except BrokenPipeError:
         os._exit(1)  # The PNode is gone, and a normal exit would flush the pipe again.
     except (DCNRError, OSError, ValueError, RuntimeError) as error:
-        pipes.report({"failed": str(error) or type(error).__name__})
+        reason_code = error.reason_code if isinstance(error, DCNRError) else ""
+        pipes.report({"failed": str(error) or type(error).__name__, "reason_code": reason_code})
     return 1
 
 

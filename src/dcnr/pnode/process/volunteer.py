@@ -23,7 +23,6 @@ from dcnr.errors import DCNRError, Unavailable, UsageError
 from dcnr.pnode.activity import Activity, member_sentence, sentence, trust
 from dcnr.pnode.process import settings
 from dcnr.protocol import messages as m
-from dcnr.reason_codes import code_of
 from dcnr.runtime.home.totals import Totals
 
 if TYPE_CHECKING:
@@ -96,11 +95,11 @@ class Narrator:
             return await client.call(message, LIMITS.dial_timeout_s)
 
     def _sentence(self, activity: Activity) -> str:
-        text = sentence(activity, self._status, self._reason, local_time)
-        text = text.replace("`pip install ", f"`{pip_command()} ")  # The orchestrator does not know this installation.
-        if code_of(text) == "no_torch":
-            return f"{text}. Add it, and start the PNode again: {torch_command()}"
-        return text
+        status = self._status
+        if status is not None and status.idle and status.idle_code == "no_torch":
+            status = replace(status, idle=f"{status.idle}. Add it, and start the PNode again: {torch_command()}")
+        text = sentence(activity, status, self._reason, local_time)
+        return text.replace("`pip install ", f"`{pip_command()} ")  # The orchestrator does not know this installation.
 
     async def run(self) -> None:
         while True:

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from typing import Any, NewType, Protocol
 
 from dcnr.ids import Incarnation, PeerId, SessionId, VNodeId
-from dcnr.reason_codes import WithReasonCode
 
 Instant = NewType("Instant", float)
 """Monotonic seconds of the local process; never compared between processes."""
@@ -75,7 +74,7 @@ class LinkUp(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LinkDown(Event, WithReasonCode):
+class LinkDown(Event):
     """A connection was closed, or could not be opened. The last frames that were sent on it may be lost.
 
     ``address`` is the address that did not answer, if its peer is unknown.
@@ -83,6 +82,7 @@ class LinkDown(Event, WithReasonCode):
 
     peer: PeerId
     reason: str
+    reason_code: str = ""
     address: str = ""
 
 
@@ -141,11 +141,12 @@ HUNG = "the worker process hung"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ComputeFailed(Event, WithReasonCode):
+class ComputeFailed(Event):
     """A compute task has failed or was canceled. ``vnode`` is the VNode that failed, if it is known."""
 
     task: int
     reason: str
+    reason_code: str = ""
     vnode: VNodeId | None = None
 
 
@@ -247,6 +248,8 @@ class Close(Effect):
 
     peer: PeerId
     reason: str
+    reason_code: str = ""
+    """The code in the peer's ``LinkDown``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,6 @@ from typing import Any
 from dcnr.ids import PeerId
 from dcnr.model.requests import GpuState
 from dcnr.protocol.machine.core import Effect, Event
-from dcnr.reason_codes import WithReasonCode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,7 +125,7 @@ FETCHED = 0.5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Served(Event, WithReasonCode):
+class Served(Event):
     """Status report of a replica, with the fields of the ``ServingState`` message.
 
     ``state`` is ``loading``, ``ready``, ``ended`` (after :class:`StopServing`) or ``failed``. The last two come once, at the end.
@@ -136,6 +135,7 @@ class Served(Event, WithReasonCode):
     state: str
     progress: float = 0.0
     reason: str = ""
+    reason_code: str = ""
     serving_class: str = ""
     tokens_per_s: float = 0.0
     open: int = 0

@@ -9,7 +9,6 @@ from typing import Any
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.model.packed_base import PackedBase
 from dcnr.protocol.machine.core import Effect, Event, Handle, TensorRef
-from dcnr.reason_codes import WithReasonCode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,6 +72,7 @@ class WeightsReserved(Event):
     """The objects that need no download, because their users map a packed file that exists."""
     problem: str = ""
     """Why the disk cannot take the wanted objects; '' = it can."""
+    reason_code: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -227,11 +227,12 @@ class Fetched(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TransferFailed(Event, WithReasonCode):
+class TransferFailed(Event):
     """A Download, Keep, Upload or Fetch failed after the I/O code's own retries."""
 
     id: int
     reason: str
+    reason_code: str = ""
     unreachable: bool = False
     """Whether the peer could not be reached or did not admit this process. The cause may be at either end, or between them."""
 

@@ -8,7 +8,6 @@ from dcnr.ids import AUDIT, Epoch, LogIndex, NetworkId, PeerId, SessionId, Sha25
 from dcnr.model.requests import GpuState
 from dcnr.protocol.messages.base import Message, Signed
 from dcnr.protocol.messages.health import DiskSpace
-from dcnr.reason_codes import WithReasonCode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,7 +29,7 @@ class Progress(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServingState(Message, WithReasonCode):
+class ServingState(Message):
     """Status and load of one inference replica on a PNode."""
 
     serving: str
@@ -41,6 +40,7 @@ class ServingState(Message, WithReasonCode):
     """Progress of loading the weights, from 0 to 1."""
     reason: str = ""
     """Why the replica has failed or is ending."""
+    reason_code: str = ""
     serving_class: str = ""
     """Replicas of the same serving class generate identical tokens."""
     tokens_per_s: float = 0.0

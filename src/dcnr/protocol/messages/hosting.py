@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from dcnr.ids import Epoch, Instance, NetworkId, PeerId, SessionId, VNodeId
 from dcnr.protocol.messages.base import Message, Signed
 from dcnr.protocol.messages.references import Location, Neighbour, OutputRef, StateRef
-from dcnr.reason_codes import WithReasonCode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,12 +76,13 @@ class Tickets(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TicketAnswer(Message, WithReasonCode):
+class TicketAnswer(Message):
     session: SessionId
     epoch: Epoch
     instance: Instance
     accepted: bool
     reason: str = ""
+    reason_code: str = ""
     missing_bytes: int = 0
 
 

@@ -207,6 +207,9 @@ class Replicas(Message):
     """Whether the model fits on none of the PNodes, nor on all together. Requests then fail at once with ``reason``."""
     unserved: str = ""
     """Why some requests have no replica that may read them, although there are ``replicas``."""
+    reason_code: str = ""
+    """Code of ``reason`` or ``unserved``. ``left_out``: some PNodes may not read the requests; ``members_left_out``: a wider audience
+    would give them a replica."""
     person: str = ""
     """Id of the person who owns the subscriber's machine; '' = nobody does."""
     changed: tuple[ChangedStanding, ...] = ()

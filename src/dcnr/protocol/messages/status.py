@@ -224,6 +224,8 @@ class Status(Message):
     """Status of the store's mirror; empty if it has none."""
     idle: str = ""
     """Why sessions do not use the PNode that :class:`GetStatus` names."""
+    idle_code: str = ""
+    """``no_torch`` if a session does not use that PNode because it lacks torch."""
     group_idle: str = ""
     """Why sessions do not use the group machines of that PNode."""
     features: tuple[str, ...] = ()

@@ -6,9 +6,8 @@ from collections.abc import Awaitable, Callable
 
 from dcnr.community.membership.callers import READ_EVERYTHING, Caller
 from dcnr.community.trust.read_requests import CheckRead, ReadAllowed
-from dcnr.errors import StoreUnavailable
+from dcnr.errors import StoreUnavailable, make_error
 from dcnr.protocol.messages import Message, Refusal
-from dcnr.reason_codes import make_error
 
 AskMachine = Callable[[Message], Awaitable[Message]]
 

@@ -217,11 +217,11 @@ class Driver:
             if asked != address:  # Two addresses of one orchestrator were tried; this link ends both attempts.
                 self.post(replace(up, address=asked))
 
-    def link_down(self, peer: PeerId, reason: str) -> None:
+    def link_down(self, peer: PeerId, reason: str, reason_code: str = "") -> None:
         # Report a failed attempt with the name that the state machine used, because it may not know the real one yet.
         self._linked.pop(peer, None)
         for name, address in self._dialing.pop(peer, [(peer, "")]):
-            self.post(e.LinkDown(peer=name, reason=reason, address=address))
+            self.post(e.LinkDown(peer=name, reason=reason, reason_code=reason_code, address=address))
 
     def received(self, peer: PeerId, incarnation: Incarnation, message: Message) -> None:
         if isinstance(message, PartData) and self._ports is not None and self._ports.servings is not None:
@@ -272,8 +272,8 @@ class Driver:
             case e.Knock():
                 self._start(self._knock(effect), effect)
             case e.Close(peer=peer, reason=reason):
-                ports.links.close(peer, reason)
-                self.link_down(peer, reason)
+                ports.links.close(peer, reason, effect.reason_code)
+                self.link_down(peer, reason, effect.reason_code)
             case e.Persist(key=key, data=data):
                 self._start(self._persist(key, data), effect)
             case e.Exit():
@@ -369,12 +369,13 @@ class Driver:
         """Register at the first address that answers, then open a link to that orchestrator."""
         register = self._active_ports.register
         assert register is not None
-        reason = "no address"
+        reason, reason_code = "no address", ""
         for address in addresses:
             try:
                 reply = await register(address)
             except DCNRError as error:
                 reason = str(error) if address in str(error) else f"{address}: {error}"
+                reason_code = error.reason_code
                 self._direct = {known: at for known, at in self._direct.items() if at != address}
                 continue
             orchestrator = reply.descriptor.peer
@@ -394,7 +395,8 @@ class Driver:
                 self._dialing.setdefault(orchestrator, []).append((peer, address))
             self._active_ports.links.dial(orchestrator, (address,))
             return
-        self.post(e.LinkDown(peer=peer, reason=reason, address=addresses[0] if addresses else ""))
+        address = addresses[0] if addresses else ""
+        self.post(e.LinkDown(peer=peer, reason=reason, reason_code=reason_code, address=address))
 
     async def _persist(self, key: str, data: bytes) -> None:
         try:

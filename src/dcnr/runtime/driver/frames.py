@@ -76,11 +76,17 @@ def write_parcel(file: IO[bytes], parcel: Parcel) -> None:
     file.flush()
 
 
+def failure(reason: str, reason_code: str = "", vnode: str = "") -> bytes:
+    """The data of the ``END`` frame with which a task or a call fails."""
+    return json.dumps([reason, reason_code, vnode]).encode()
+
+
 def read_parcel(next_frame: Callable[[], Frame]) -> Parcel:
     """Reads a call or its reply. Raises :class:`ComputeError` for a failure."""
     kind, count, head = next_frame()
     if kind == END:
-        raise ComputeError(head.decode())
+        reason, reason_code, vnode = json.loads(head)
+        raise ComputeError(reason, vnode, reason_code=reason_code)
     return head.decode(), [next_frame()[2] for _ in range(count)]
 
 

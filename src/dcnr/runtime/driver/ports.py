@@ -52,7 +52,7 @@ class LinkEvents(Protocol):
 
     def link_up(self, peer: PeerId, incarnation: Incarnation, role: str, address: str) -> None: ...
 
-    def link_down(self, peer: PeerId, reason: str) -> None: ...
+    def link_down(self, peer: PeerId, reason: str, reason_code: str = "") -> None: ...
 
     def received(self, peer: PeerId, incarnation: Incarnation, message: Message) -> None: ...
 
@@ -69,7 +69,7 @@ class Links(Protocol):
 
     def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None: ...
 
-    def close(self, peer: PeerId, reason: str) -> None: ...
+    def close(self, peer: PeerId, reason: str, reason_code: str = "") -> None: ...
 
     async def stop(self) -> None:
         """Send queued control frames for a short time, then close all links and the server."""
@@ -141,8 +141,8 @@ class WeightFiles(Protocol):
 
     def reserve(
         self, wanted: Mapping[Sha256, int], keep: Collection[Sha256], packed: Collection[PackedBase] = ()
-    ) -> tuple[tuple[Sha256, ...], str]:
-        """Perform :class:`~dcnr.protocol.machine.ReserveWeights`. Returns the objects and the problem of its event, and raises nothing."""
+    ) -> tuple[tuple[Sha256, ...], str, str]:
+        """Perform :class:`~dcnr.protocol.machine.ReserveWeights`. Returns the objects, problem and code of its event, and raises nothing."""
 
 
 PieceReader = Callable[[PeerId, Piece, Sha256, str, str], Awaitable[bytes]]

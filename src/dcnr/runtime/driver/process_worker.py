@@ -111,7 +111,7 @@ class ProcessWorker:
                 cpu_s = await asyncio.to_thread(cpu_seconds, process.pid)
                 if reason := child.watchdog.check(child.pending.values(), cpu_s):
                     process.kill()
-                    self._ended(child, reason)
+                    self._ended(child, reason, reason_code="worker_hung")
 
     def _run(self, child: _WorkerProcess) -> None:
         """Body of the reader thread: starts the worker process, and reads its frames until it ends."""
@@ -147,17 +147,16 @@ class ProcessWorker:
             self._forget(child)
         child.watchdog.finished(child.pending.pop(task))
         if kind == frames.END:
-            failed = json.loads(data)
-            vnode = VNodeId(failed["vnode"]) if failed["vnode"] else None
-            self._post(ComputeFailed(task=task, reason=failed["reason"], vnode=vnode))
+            reason, reason_code, vnode = json.loads(data)
+            self._post(ComputeFailed(task=task, reason=reason, reason_code=reason_code, vnode=VNodeId(vnode) or None))
         else:
             self._post(Computed(task=task, result=self._unpack(data)))
 
-    def _ended(self, child: _WorkerProcess, reason: str) -> None:
+    def _ended(self, child: _WorkerProcess, reason: str, reason_code: str = "") -> None:
         self._forget(child)
         failed, child.pending = child.pending, {}
         for task in sorted(failed):
-            self._post(ComputeFailed(task=task, reason=reason))
+            self._post(ComputeFailed(task=task, reason=reason, reason_code=reason_code))
 
     def _forget(self, child: _WorkerProcess) -> None:
         if self._child is child:

@@ -101,9 +101,9 @@ class Transfers:
             event = await self._outcome(effect)
         except (DCNRError, OSError) as error:
             # A refusal may come from a relay or a rate limit, and so proves no more than a closed port.
-            event = TransferFailed(
-                id=effect.id, reason=str(error), unreachable=isinstance(error, Unreachable | Refused)
-            )
+            unreachable = isinstance(error, Unreachable | Refused)
+            reason_code = error.reason_code if isinstance(error, DCNRError) else ""
+            event = TransferFailed(id=effect.id, reason=str(error), reason_code=reason_code, unreachable=unreachable)
         self.stoppable.pop(effect.id, None)
         self._post(event)
 
@@ -115,9 +115,9 @@ class Transfers:
                 async with self._weight_downloads[effect.peer] if effect.cached else nullcontext():
                     return await self._obtain(effect)
             case ReserveWeights(id=id, wanted=wanted, keep=keep, packed=packed):
-                objects, problem = await self._in_order(self._home.weights.reserve, wanted, keep, packed)
+                objects, problem, code = await self._in_order(self._home.weights.reserve, wanted, keep, packed)
                 replaced = await self._in_order(self._home.weights.replaced)
-                return WeightsReserved(id=id, objects=objects, replaced=replaced, problem=problem)
+                return WeightsReserved(id=id, objects=objects, replaced=replaced, problem=problem, reason_code=code)
             case GetPiece():
                 return await self._piece(effect)
             case InstallWeights(id=id, sha256=sha256):

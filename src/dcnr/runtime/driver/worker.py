@@ -142,7 +142,8 @@ def outcome(executor: Executor, task: int, what: Any) -> Computed | ComputeFaile
     try:
         return Computed(task=task, result=executor.execute(what))
     except ComputeError as error:
-        return ComputeFailed(task=task, reason=str(error), vnode=VNodeId(error.vnode) if error.vnode else None)
+        vnode = VNodeId(error.vnode) if error.vnode else None
+        return ComputeFailed(task=task, reason=str(error), reason_code=error.reason_code, vnode=vnode)
     except RuntimeError as error:  # Raised by torch.
         return ComputeFailed(task=task, reason=str(error) or type(error).__name__)
     except Exception as error:

@@ -24,7 +24,7 @@ from dcnr.base.limits import LIMITS
 from dcnr.base.platform import files
 from dcnr.base.platform.durable import TEMPORARY, Content, open_file, pieces, remove, replace_same, replacing
 from dcnr.base.sizes import mb
-from dcnr.errors import DISK_LIMIT, CorruptObject
+from dcnr.errors import DISK_LIMIT, CorruptObject, Refused
 from dcnr.ids import Sha256, is_sha256
 from dcnr.model.packed_base import PackedBase
 from dcnr.model.weight_formats import GGUF_COPY, OBJECT, PACKED
@@ -138,17 +138,20 @@ class WeightFiles:
 
     def reserve(
         self, wanted: Mapping[Sha256, int], keep: Collection[Sha256], packed: Collection[PackedBase] = ()
-    ) -> tuple[tuple[Sha256, ...], str]:
+    ) -> tuple[tuple[Sha256, ...], str, str]:
+        problem = reason_code = ""
         try:
             self._folder.mkdir(parents=True, exist_ok=True)
             with self._space.lock:
                 self._in_use, self._packed = {*keep, *wanted}, packed
-                problem = self._make_room(wanted, self._in_use)
+                self._make_room(wanted, self._in_use)
+        except Refused as error:
+            problem, reason_code = str(error), error.reason_code
         except OSError as error:
             problem = f"its home folder cannot be written: {error.strerror}"
-        return tuple(Sha256(file.stem) for file, _ in self._files() if file.suffix == _WHOLE), problem
+        return tuple(Sha256(file.stem) for file, _ in self._files() if file.suffix == _WHOLE), problem, reason_code
 
-    def _make_room(self, wanted: Mapping[Sha256, int], keep: Collection[Sha256]) -> str:
+    def _make_room(self, wanted: Mapping[Sha256, int], keep: Collection[Sha256]) -> None:
         for sha256 in wanted:
             for folder in self.nearby:
                 with suppress(OSError):  # It is here already, it is no release, or the store is on another file system.
@@ -181,16 +184,20 @@ class WeightFiles:
                 file.unlink()
                 total -= size_bytes
         if needed and (free := self._free_bytes()) < needed + LIMITS.home_free_least_bytes:
-            return f"the disk of its home folder is too full for the model: its weights need {mb(needed)}, and {mb(free)} are free"
+            raise Refused(
+                f"the disk of its home folder is too full for the model: its weights need {mb(needed)}, and {mb(free)} are free"
+            )
         if not self._space.make_room(growth) and missing:
             limit = mb(self._space.effective_limit_bytes)
-            return f"{DISK_LIMIT} of {limit} has no room for the model, whose weights need {mb(growth)} more"
+            raise Refused(
+                f"{DISK_LIMIT} of {limit} has no room for the model, whose weights need {mb(growth)} more",
+                reason_code="disk_limit",
+            )
         unpacked_bytes = sum(on_disk(base.size_bytes) for base in self._missing_packed())
         if wanted and unpacked_bytes and growth + unpacked_bytes <= self._space.scan()[0]:
             self._space.make_room(growth + unpacked_bytes)  # The process that packs them evicts nothing.
         for sha256 in missing:  # A standby on this machine waits for these downloads instead of repeating them.
             os.close(files.open_descriptor(self.path(sha256, _PARTIAL), os.O_WRONLY | os.O_CREAT))
-        return ""
 
     def _unused(self) -> list[Path]:
         """Lists the complete objects and packed weights that are not in use, the least recently used first. Of a model

@@ -83,7 +83,7 @@ async def test_the_pnode_links_what_the_standby_has_and_evicts_only_its_own_name
     assert not machine.pnode_needs()
     await machine.check_shared()
     machine.weights.limit_bytes = 0
-    assert machine.weights.reserve({}, ()) == ((), "")
+    assert machine.weights.reserve({}, ()) == ((), "", "")
     assert await check(machine.mirror, None) == []
 
 

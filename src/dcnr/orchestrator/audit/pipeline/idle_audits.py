@@ -69,7 +69,7 @@ class IdleAudits:
             if not self._is_affordable(audit) or (self._until is not None and not idle):
                 self._drop(audit)
             elif running is not None and running.auditor not in idle:
-                running.lost(PREEMPTED)
+                running.lost(PREEMPTED, reason_code="audit_preempted")
             elif running is None and (auditor := next(filter(self._auditors.is_free, idle), None)):
                 self._auditors.start(audit, auditor, self._context.microbatches, partial(self._recomputed, audit))
 

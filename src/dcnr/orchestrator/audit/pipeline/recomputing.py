@@ -127,9 +127,9 @@ class Recomputation:
         """The message at which the auditor drops the recomputation's states."""
         return m.Withdraw(session=self.id, epoch=Epoch(0), before=Instance(self.audit.interval.instance + 1))
 
-    def lost(self, reason: str) -> None:
+    def lost(self, reason: str, reason_code: str = "") -> None:
         """Ends the recomputation without a result: the auditor is gone or unusable, or the result is no longer needed."""
-        self._end(AuditorOutcome(auditor=self.auditor, reason=reason))
+        self._end(AuditorOutcome(auditor=self.auditor, reason=reason, reason_code=reason_code))
 
     def _end(self, outcome: AuditorOutcome) -> None:
         if self._over:
@@ -148,13 +148,15 @@ class Recomputation:
             return
         before, audit = self._progress(), self.audit
         match message:
-            case m.TicketAnswer(accepted=accepted, reason=reason, missing_bytes=missing_bytes):
+            case m.TicketAnswer(accepted=accepted, reason=reason, reason_code=code, missing_bytes=missing):
                 if accepted:
                     self._doubt()
                     self._open()
                 else:
                     reason = f"the auditor cannot host it: {reason}"
-                    self._end(AuditorOutcome(auditor=self.auditor, reason=reason, no_room=missing_bytes > 0))
+                    self._end(
+                        AuditorOutcome(auditor=self.auditor, reason=reason, reason_code=code, no_room=missing > 0)
+                    )
             case m.TaskAnswer(accepted=False, reason=reason):
                 self.lost(reason)
             case m.Done(step=step, microbatch=microbatch, segment=segment):

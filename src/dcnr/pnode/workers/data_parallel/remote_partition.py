@@ -62,7 +62,7 @@ class RemotePartition:
         try:
             return unpacked(self._calls.call(packed((self._id, method, arguments))))
         except Unreachable as error:
-            raise ComputeError(f"{t.MEMBER_LOST}: {error}") from error
+            raise ComputeError(f"{t.MEMBER_LOST}: {error}", reason_code="member_lost") from error
 
 
 class PartitionServer:
@@ -81,7 +81,7 @@ class PartitionServer:
             return packed(None)
         held = self._held
         if held is None or held[0] != id:
-            raise ComputeError(f"{t.MEMBER_LOST}: it has given up its VNodes")
+            raise ComputeError(f"{t.MEMBER_LOST}: it has given up its VNodes", reason_code="member_lost")
         if method == "close":
             del held
             self.close()

@@ -44,7 +44,7 @@ def select(name: str, limit_bytes: int) -> Device:
 
 def _cuda(index: int, limit_bytes: int) -> Device:
     if index >= torch.cuda.device_count():
-        raise ComputeError(f"torch {torch.__version__} finds no such device")
+        raise ComputeError(f"torch {torch.__version__} finds no such device", reason_code="no_gpu")
     torch.cuda.set_device(index)
     free, total = torch.cuda.mem_get_info(index)
     memory_bytes = min(limit_bytes, free) or int(_MEMORY_SHARE * free)
@@ -56,7 +56,7 @@ def _cuda(index: int, limit_bytes: int) -> Device:
 
 def _mps(limit_bytes: int) -> Device:
     if not torch.backends.mps.is_available():
-        raise ComputeError(f"torch {torch.__version__} finds no such device")
+        raise ComputeError(f"torch {torch.__version__} finds no such device", reason_code="no_gpu")
     total = torch.mps.recommended_max_memory()
     # This memory is the machine's own.
     memory_bytes = min(limit_bytes, total) or total // 2

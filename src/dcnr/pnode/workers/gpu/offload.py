@@ -55,7 +55,7 @@ class Gpu(Protocol):
     def call(self, parcel: Parcel, deadline_s: float) -> Parcel:
         """Calls a method of :class:`~dcnr.pnode.workers.gpu.server.GpuServer`. Raises :class:`ComputeError`."""
 
-    def end(self, failure: str = "") -> None:
+    def end(self, failure: str = "", reason_code: str = "") -> None:
         """Ends the GPU's process. A ``failure`` is shown to the volunteer."""
 
 
@@ -133,11 +133,11 @@ class Offload:
         # Two batches, so that the CPU quantizes one while the GPU computes the other, and one microbatch for each thread that quantizes.
         return replace(done, gpu_lanes=self._batch and max(2 * self._batch, task.threads), gpu_failure=self._failure)
 
-    def _fail(self, reason: str) -> None:
+    def _fail(self, reason: str, reason_code: str = "") -> None:
         with self._lock:
             first, self._failure, self._batch = not self._failure, self._failure or reason, 0
         if first:
-            self._gpu.end(reason)
+            self._gpu.end(reason, reason_code)
 
     # --- microbatches ---------------------------------------------------------------------------------------
 
@@ -157,7 +157,7 @@ class Offload:
                     if len(batch) > 1 and _is_out_of_memory(error):  # Longer examples than in the self-test.
                         self._batch = min(self._batch, len(batch) // 2)
                     else:
-                        self._fail(str(error))
+                        self._fail(str(error), error.reason_code)
             with self._lock:
                 self._waiting.remove(job)
         job.tensors.expect_needed()
@@ -236,12 +236,14 @@ class Offload:
                     self._gpu_s = 0.0  # The first call loads kernels.
                     self._batch = self._best_batch(job, expected, sums)
         except ComputeError as error:
-            self._fail(str(error))
+            self._fail(str(error), error.reason_code)
 
     def _start(self, weights: Mapping[VNodeId, PublishedWeights]) -> None:
         model = self._whole.model
         if others := {compute_dtype(info.settings) for info in model.vnodes.values()} - {"float32"}:
-            raise ComputeError(f"the model computes in {min(others)}, and GPUs only in float32")
+            raise ComputeError(
+                f"the model computes in {min(others)}, and GPUs only in float32", reason_code="gpu_unsuited"
+            )
         self._gpu.start()
         self._call("open", t.pack(self._task, lambda ref: memoryview(b"")))
         self._put(0, {vnode: each for vnode, each in weights.items() if vnode in model.frozen})
@@ -266,7 +268,10 @@ class Offload:
                 break
             size, microbatch_s = len(copies), larger_s
         if microbatch_s >= (cpu_s := expected.seconds / job.task.threads):
-            raise ComputeError(f"it needs {microbatch_s:.3g} s per microbatch, and the CPU's threads {cpu_s:.3g} s")
+            raise ComputeError(
+                f"it needs {microbatch_s:.3g} s per microbatch, and the CPU's threads {cpu_s:.3g} s",
+                reason_code="gpu_unsuited",
+            )
         return size
 
     def _batch_most(self, threads: int) -> int:

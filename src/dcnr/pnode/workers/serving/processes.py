@@ -48,7 +48,6 @@ from dcnr.protocol.machine import (
 )
 from dcnr.protocol.messages import AnswerAudited, Ask, Constraint, PartData, ServeModel, Signed, StateRef
 from dcnr.protocol.messages.inference import NOT_SERVING, auditor_id
-from dcnr.reason_codes import make_error
 from dcnr.runtime.driver import frames
 from dcnr.runtime.driver.ports import Home, Links, ObjectTransfer
 from dcnr.runtime.driver.watchdog import Backoff, Watchdog
@@ -143,7 +142,7 @@ def _end_of(reason: str) -> _End:
     """The end of a response for which its process has given this reason, or none."""
     if reason == OUTGROWN:
         return Unavailable(reason)
-    return make_error("UsageError", reason) if reason else None
+    return UsageError(reason) if reason else None
 
 
 class ServingProcesses:
@@ -259,7 +258,8 @@ class ServingProcesses:
             working.result()  # An unexpected exception is a bug.
         if reason and not replica.stopping:
             logger.warning("model %s is not served any more: %s", model.name or model.serving[:12], reason)
-            replica.post(Served(serving=model.serving, state="failed", reason=reason))
+            reason_code = replica.process.reason_code if replica.process is not None else ""
+            replica.post(Served(serving=model.serving, state="failed", reason=reason, reason_code=reason_code))
         else:
             replica.post(Served(serving=model.serving, state="ended"))
 

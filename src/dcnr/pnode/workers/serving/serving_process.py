@@ -47,6 +47,8 @@ class ServingProcess:
         """The frames that were sent before the process had started."""
         self._pending: tuple[str, ...] = ()
         """What the process owes its watchdog: ``("load",)`` until it is ready, ``("step",)`` until it echoes a keepalive, or ()."""
+        self.reason_code = ""
+        """Code of the reason that :attr:`ended` returns."""
         self.ended = asyncio.create_task(self._run(start))
         """The task that runs the process, and returns why the process has ended; '' = its last replica has left."""
 
@@ -90,6 +92,8 @@ class ServingProcess:
             if self.child is not None:
                 with suppress(TimeoutError):  # It is stuck in the kernel.
                     await asyncio.wait_for(children.end_async(self.child), self._limits.worker_idle_s)
+        if not hung.cancelled():
+            self.reason_code = "worker_hung"
         return next((task.result() for task in (hung, working) if not task.cancelled()), "")
 
     async def _wait_for_hang(self) -> str:
@@ -114,6 +118,7 @@ class ServingProcess:
                 if kind == frames.STATE:
                     state = json.loads(data)
                     if "failed" in state and not number:
+                        self.reason_code = state.get("reason_code", "")
                         return str(state["failed"])
                     self._report(number, state)
                 elif kind == frames.ALIVE:

@@ -76,16 +76,17 @@ class SigningStage(Stage):
 
     def run(self, message: bytes) -> bytes:
         runner = self.runner
-        with _failing_as(REFUSED):
+        with _failing_as(REFUSED, reason_code="stage_refused"):
             envelope, content = unpack_envelope(message)
             number, batch, values = unpack_batch(content, runner.slots + MAX_TOKENS, runner.prompt_vocabulary)
             self._validate(batch, values)
             step = self._receive(batch, values, envelope)
-        with _failing_as(UNUSABLE):
+        with _failing_as(UNUSABLE, reason_code="stage_unusable"):
             return self._advance(number, batch, values, envelope, step)
 
     def finish(self, message: bytes) -> tuple[int, list[Sampled]]:
-        with _failing_as(UNUSABLE):  # The last stage cannot tell whether another one has changed the samples.
+        # The last stage cannot tell whether another one has changed the samples.
+        with _failing_as(UNUSABLE, reason_code="stage_unusable"):
             batch, step, own = self._in_flight.popleft()
             envelope, content = unpack_envelope(message)
             number, sampled = unpack_sampled(content)
@@ -181,10 +182,10 @@ def _tokens(sampled: list[Sampled], envelope: Envelope) -> list[int]:
 
 
 @contextmanager
-def _failing_as(reason: str) -> Iterator[None]:
-    """Turns each error that another stage's message can cause into one with this ``reason``, by which orchestrators find the suspects."""
+def _failing_as(reason: str, reason_code: str) -> Iterator[None]:
+    """Turns each error that another stage's message can cause into one with this ``reason_code``, by which orchestrators find the suspects."""
     try:
         with parsing("message"):
             yield
     except (ProtocolError, ComputeError, struct.error, zlib.error) as error:
-        raise ProtocolError(f"{reason}: {error!s:.200}") from error
+        raise ProtocolError(f"{reason}: {error!s:.200}", reason_code=reason_code) from error

@@ -170,7 +170,8 @@ class StandbyCalls:
             except (Unavailable, StoreUnavailable):
                 pass
             except DCNRError as error:
-                updates.put_nowait((_STORE, m.Refusal(kind=type(error).__name__, reason=str(error))))
+                refusal = m.Refusal(kind=type(error).__name__, reason=str(error), reason_code=error.reason_code)
+                updates.put_nowait((_STORE, refusal))
             updates.put_nowait((_STORE, None))
             await asyncio.sleep(self.follower.limits.redial_most_s)
 

@@ -26,6 +26,7 @@ from dcnr.protocol import messages
 from dcnr.protocol.machine import Handle, TensorRef
 from dcnr.protocol.messages import Message
 from dcnr.runtime.transport.grpc.generated import messages_pb2
+from dcnr.runtime.transport.grpc.uncoded import BEGINNINGS, received_code
 
 _ITEM_BYTES = {"float64": 8, "float32": 4, "bfloat16": 2, "float16": 2, "int64": 8, "int32": 4, "uint8": 1, "bool": 1}
 """Bytes of one element of every dtype that may cross a link."""
@@ -164,6 +165,8 @@ def _pair(proto: Any) -> tuple[_Convert, _Convert]:
 
 def _field(owner: type[Any], name: str, hint: Any) -> tuple[str, _Convert, _Convert]:
     value_of = attrgetter(name)
+    if name == "reason_code" and owner.__name__ in BEGINNINGS:
+        return name, _identity, lambda proto: received_code(proto, proto.reason)
     if typing.get_origin(hint) is tuple:
         of = typing.get_args(hint)[0]
         if _is_scalar(_underlying(of)):

@@ -28,6 +28,7 @@ from dcnr.runtime.transport.grpc.channel import serialize
 from dcnr.runtime.transport.grpc.dial_back import own_address
 from dcnr.runtime.transport.grpc.generated.group_pb2 import GroupOffer, GroupPiece, GroupWelcome
 from dcnr.runtime.transport.grpc.status import with_privacy_advice
+from dcnr.runtime.transport.grpc.uncoded import received_code
 from dcnr.runtime.transport.grpc.version_gate import HANDSHAKE_FLAGS
 
 _LEADER, _MEMBER = "dcnr.v1.Group", "dcnr.v1.GroupPart"
@@ -219,7 +220,9 @@ def lend(
         if isinstance(done, Computed):
             yield from _pieces(done.result)
         else:
-            yield GroupPiece(failure=done.reason or "it has failed", vnode=done.vnode or "")
+            yield GroupPiece(
+                failure=done.reason or "it has failed", reason_code=done.reason_code, vnode=done.vnode or ""
+            )
 
     if not (here := own_address(leader)):
         raise Unreachable("its name is unknown, or no route leads to it")
@@ -279,7 +282,7 @@ def _parcel(pieces: Iterable[GroupPiece]) -> Parcel:
     rest = iter(pieces)
     first = next(rest, GroupPiece(failure="the call has ended early"))
     if first.failure:
-        raise ComputeError(first.failure, first.vnode)
+        raise ComputeError(first.failure, first.vnode, reason_code=received_code(first, first.failure))
     contents = [bytearray(size) for size in first.sizes]
     for each in contents:
         at = 0

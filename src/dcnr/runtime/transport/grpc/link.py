@@ -240,6 +240,8 @@ class Link:
         self._wake = asyncio.Event()
         self._over = asyncio.Event()
         self._bye: str | None = None
+        self.reason_code = ""
+        """Code of the reason for which the link has ended."""
 
     # --- out -----------------------------------------------------------------------------------------------
 
@@ -260,12 +262,12 @@ class Link:
                 self._control.append(data)
         self._wake.set()
 
-    def end(self, reason: str, *, tell: bool = True, bye: bool = True) -> None:
+    def end(self, reason: str, *, tell: bool = True, bye: bool = True, reason_code: str = "") -> None:
         """End the link now. ``bye``: first send the queued control frames, and then the reason."""
         if self._over.is_set():
             return
         self._over.set()
-        self._bye = reason if bye else None
+        self._bye, self.reason_code = reason if bye else None, reason_code
         if self._tick_timer is not None:
             self._tick_timer.cancel()
         for frame in self._tensors:
@@ -292,7 +294,8 @@ class Link:
             elif self._control and self._passes_whole(self._control[0]):
                 await self._put(self._next_whole())
             elif self._over.is_set() and not self._control:
-                await self._stream.write(link_pb2.Frame(bye=link_pb2.Bye(reason=self._bye or "")).SerializeToString())
+                bye = link_pb2.Bye(reason=self._bye or "", reason_code=self.reason_code)
+                await self._stream.write(link_pb2.Frame(bye=bye).SerializeToString())
                 return
             elif (self._control or self._tensors) and (self._over.is_set() or self.state.has_room()):
                 await (self._write_piece() if self._control else self._write_chunk())
@@ -428,7 +431,7 @@ class Link:
             case "alive":
                 self._take_keepalive(frame.alive)
             case "bye":
-                self.end(f"closed by the peer: {frame.bye.reason}", bye=False)
+                self.end(f"closed by the peer: {frame.bye.reason}", bye=False, reason_code=frame.bye.reason_code)
             case _:
                 self._take_control(frame)
 

@@ -165,14 +165,14 @@ class LinkHub:
             dial = self._dials[peer] = _DialAttempt()
             self._tasks.spawn(self._dial(dial, peer, addresses), f"dial {peer}")
 
-    def close(self, peer: PeerId, reason: str) -> None:
+    def close(self, peer: PeerId, reason: str, reason_code: str = "") -> None:
         """Close the link to a peer, and cancel a current attempt to connect."""
         dial = self._dials.pop(peer, None)
         if dial is not None:
             dial.supersede()
         link = self._links.get(peer)
         if link is not None:
-            link.end(reason, tell=False)
+            link.end(reason, tell=False, reason_code=reason_code)
 
     async def stop(self) -> None:
         """Flush and close all links, then stop the server. No more events are reported."""
@@ -463,7 +463,7 @@ class LinkHub:
                     link.begun.expiry = loop.call_later(
                         self.limits.begun_kept_s, self._forget, link.remote.peer, link.begun
                     )
-                self._events.link_down(link.remote.peer, reason)
+                self._events.link_down(link.remote.peer, reason, link.reason_code)
 
     def _forget(self, peer: PeerId, begun: PartialTensor) -> None:
         """Drop a partly received tensor whose sender has not reconnected in time."""

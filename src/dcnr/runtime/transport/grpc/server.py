@@ -29,13 +29,12 @@ from dcnr.community.membership.reachability import join_address
 from dcnr.community.trust.evidence import description_key
 from dcnr.community.trust.read_requests import rows_key
 from dcnr.community.trust.readers import COMMUNITY_DATA, GUEST, may_read
-from dcnr.errors import AddressInUse, DCNRError, Refused, UsageError
+from dcnr.errors import AddressInUse, DCNRError, Refused, UsageError, make_error
 from dcnr.ids import sha256_of
 from dcnr.model.recipe.dataset import manifest_key
 from dcnr.protocol.machine import Instant
 from dcnr.protocol.messages import Refusal, Register, Status
 from dcnr.protocol.messages.inference import callers_salt
-from dcnr.reason_codes import make_error
 from dcnr.runtime.driver.ports import ClientCalls, DataService, InferenceService, ObjectService
 from dcnr.runtime.home.addresses import parse_address
 from dcnr.runtime.transport.grpc import forwarding, status, transport

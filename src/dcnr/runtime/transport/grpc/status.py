@@ -10,8 +10,7 @@ import grpc
 
 from dcnr import errors
 from dcnr.community.membership.callers import Caller
-from dcnr.errors import DCNRError, Refused, Unreachable
-from dcnr.reason_codes import make_error
+from dcnr.errors import DCNRError, Refused, Unreachable, make_error
 
 Admit = Callable[[Any, str], object]
 """Authorization check: raises :class:`~dcnr.errors.Refused` if the caller (a gRPC context) may not make the call of this name."""
@@ -131,9 +130,6 @@ def from_rpc_error(error: grpc.aio.AioRpcError, address: str) -> DCNRError:
                 reason_code="no_orchestrator",
             )
         case grpc.StatusCode.UNIMPLEMENTED:
-            return Refused(
-                f"the program at {address} is not an orchestrator of this version: {error.details()}",
-                reason_code="other_version",
-            )
+            return Refused(f"the program at {address} is not an orchestrator of this version: {error.details()}")
         case _:
             return errors.ProtocolError(f"{address}: {error.code().name}: {error.details()}")

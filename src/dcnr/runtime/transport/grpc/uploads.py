@@ -17,9 +17,8 @@ from typing import Any
 from dcnr.base.limits import Limits
 from dcnr.base.platform.durable import Content
 from dcnr.community.membership.connection import ConnectionState
-from dcnr.errors import DCNRError, Refused, Unreachable, WireError
+from dcnr.errors import DCNRError, Refused, Unreachable, WireError, make_error
 from dcnr.protocol.machine import Instant
-from dcnr.reason_codes import make_error
 from dcnr.runtime.data_service.pacer import Pacer
 from dcnr.runtime.driver.ports import ObjectService
 from dcnr.runtime.transport.grpc import transport
@@ -27,6 +26,7 @@ from dcnr.runtime.transport.grpc.call_monitor import CallMonitor
 from dcnr.runtime.transport.grpc.generated import services_pb2
 from dcnr.runtime.transport.grpc.progress import TransferProgress
 from dcnr.runtime.transport.grpc.transport import BROKEN
+from dcnr.runtime.transport.grpc.uncoded import received_code
 from dcnr.runtime.transport.grpc.uplink import ConnectionWindow
 
 # --- the sender --------------------------------------------------------------------------------------------
@@ -101,7 +101,7 @@ async def send(
                 monitor.heard()
                 if answer.error:
                     upload.progress.lost()
-                    raise make_error(answer.error, answer.reason)
+                    raise make_error(answer.error, answer.reason, received_code(answer, answer.reason))
                 if answer.stored:
                     window.arrived(sent - arrived)
                     arrived = sent
@@ -293,9 +293,10 @@ class UploadReceiver:
 
     async def _end(self, context: Any, error: DCNRError | None) -> None:
         """Tell the sender that its upload was stored, or the error. The sender ends the call after it has read this."""
-        kind = "" if error is None else type(error).__name__
-        reason = "" if error is None else str(error)
-        await context.write(services_pb2.ObjectProgress(stored=error is None, error=kind, reason=reason))
+        end = services_pb2.ObjectProgress(stored=error is None)
+        if error is not None:
+            end.error, end.reason, end.reason_code = type(error).__name__, str(error), error.reason_code
+        await context.write(end)
         # If the call ended while the sender writes, the sender might not receive the answer.
         rest = asyncio.create_task(_read_rest(context), name="rest of an upload")
         await asyncio.wait({rest}, timeout=self._limits.link_flush_s)

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13\x64\x63nr/v1/group.proto\x12\x07\x64\x63nr.v1\"\xcb\x01\n\nGroupOffer\x12\x0f\n\x07version\x18\x01 \x01(\x03\x12\x15\n\rnumeric_class\x18\x02 \x01(\t\x12\x12\n\nnode_types\x18\x03 \x03(\t\x12\x10\n\x08\x66\x65\x61tures\x18\x04 \x03(\t\x12\x14\n\x0cmemory_bytes\x18\x05 \x01(\x03\x12\x0f\n\x07threads\x18\x06 \x01(\x03\x12\x0e\n\x06gflops\x18\x07 \x01(\x01\x12\x0c\n\x04port\x18\x08 \x01(\x03\x12\x13\n\x0btakes_notes\x18\t \x01(\x08\x12\x15\n\rkernel_gflops\x18\n \x01(\x01\"\x1c\n\x0cGroupWelcome\x12\x0c\n\x04idle\x18\x01 \x01(\t\"W\n\nGroupPiece\x12\x0c\n\x04head\x18\x01 \x01(\t\x12\r\n\x05sizes\x18\x02 \x03(\x03\x12\x0f\n\x07\x66\x61ilure\x18\x03 \x01(\t\x12\r\n\x05vnode\x18\x04 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x0f \x01(\x0c\x32=\n\x05Group\x12\x34\n\x04Lend\x12\x13.dcnr.v1.GroupOffer\x1a\x15.dcnr.v1.GroupWelcome0\x01\x32\x41\n\tGroupPart\x12\x34\n\x04\x43\x61ll\x12\x13.dcnr.v1.GroupPiece\x1a\x13.dcnr.v1.GroupPiece(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13\x64\x63nr/v1/group.proto\x12\x07\x64\x63nr.v1\"\xcb\x01\n\nGroupOffer\x12\x0f\n\x07version\x18\x01 \x01(\x03\x12\x15\n\rnumeric_class\x18\x02 \x01(\t\x12\x12\n\nnode_types\x18\x03 \x03(\t\x12\x10\n\x08\x66\x65\x61tures\x18\x04 \x03(\t\x12\x14\n\x0cmemory_bytes\x18\x05 \x01(\x03\x12\x0f\n\x07threads\x18\x06 \x01(\x03\x12\x0e\n\x06gflops\x18\x07 \x01(\x01\x12\x0c\n\x04port\x18\x08 \x01(\x03\x12\x13\n\x0btakes_notes\x18\t \x01(\x08\x12\x15\n\rkernel_gflops\x18\n \x01(\x01\"\x1c\n\x0cGroupWelcome\x12\x0c\n\x04idle\x18\x01 \x01(\t\"l\n\nGroupPiece\x12\x0c\n\x04head\x18\x01 \x01(\t\x12\r\n\x05sizes\x18\x02 \x03(\x03\x12\x0f\n\x07\x66\x61ilure\x18\x03 \x01(\t\x12\r\n\x05vnode\x18\x04 \x01(\t\x12\x13\n\x0breason_code\x18\x05 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x0f \x01(\x0c\x32=\n\x05Group\x12\x34\n\x04Lend\x12\x13.dcnr.v1.GroupOffer\x1a\x15.dcnr.v1.GroupWelcome0\x01\x32\x41\n\tGroupPart\x12\x34\n\x04\x43\x61ll\x12\x13.dcnr.v1.GroupPiece\x1a\x13.dcnr.v1.GroupPiece(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,9 +36,9 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GROUPWELCOME']._serialized_start=238
   _globals['_GROUPWELCOME']._serialized_end=266
   _globals['_GROUPPIECE']._serialized_start=268
-  _globals['_GROUPPIECE']._serialized_end=355
-  _globals['_GROUP']._serialized_start=357
-  _globals['_GROUP']._serialized_end=418
-  _globals['_GROUPPART']._serialized_start=420
-  _globals['_GROUPPART']._serialized_end=485
+  _globals['_GROUPPIECE']._serialized_end=376
+  _globals['_GROUP']._serialized_start=378
+  _globals['_GROUP']._serialized_end=439
+  _globals['_GROUPPART']._serialized_start=441
+  _globals['_GROUPPART']._serialized_end=506
 # @@protoc_insertion_point(module_scope)

@@ -37,15 +37,17 @@ class GroupWelcome(_message.Message):
     def __init__(self, idle: _Optional[str] = ...) -> None: ...
 
 class GroupPiece(_message.Message):
-    __slots__ = ("head", "sizes", "failure", "vnode", "data")
+    __slots__ = ("head", "sizes", "failure", "vnode", "reason_code", "data")
     HEAD_FIELD_NUMBER: _ClassVar[int]
     SIZES_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     VNODE_FIELD_NUMBER: _ClassVar[int]
+    REASON_CODE_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     head: str
     sizes: _containers.RepeatedScalarFieldContainer[int]
     failure: str
     vnode: str
+    reason_code: str
     data: bytes
-    def __init__(self, head: _Optional[str] = ..., sizes: _Optional[_Iterable[int]] = ..., failure: _Optional[str] = ..., vnode: _Optional[str] = ..., data: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, head: _Optional[str] = ..., sizes: _Optional[_Iterable[int]] = ..., failure: _Optional[str] = ..., vnode: _Optional[str] = ..., reason_code: _Optional[str] = ..., data: _Optional[bytes] = ...) -> None: ...

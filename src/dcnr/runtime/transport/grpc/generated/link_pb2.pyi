@@ -206,10 +206,12 @@ class Bundle(_message.Message):
     def __init__(self, frames: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Bye(_message.Message):
-    __slots__ = ("reason",)
+    __slots__ = ("reason", "reason_code")
     REASON_FIELD_NUMBER: _ClassVar[int]
+    REASON_CODE_FIELD_NUMBER: _ClassVar[int]
     reason: str
-    def __init__(self, reason: _Optional[str] = ...) -> None: ...
+    reason_code: str
+    def __init__(self, reason: _Optional[str] = ..., reason_code: _Optional[str] = ...) -> None: ...
 
 class Chunk(_message.Message):
     __slots__ = ("frame", "header", "size", "offset", "last", "answer", "cut", "data")

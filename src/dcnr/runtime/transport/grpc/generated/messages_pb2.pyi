@@ -480,7 +480,7 @@ class Progress(_message.Message):
     def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., tasks_done: _Optional[int] = ..., task_age_s: _Optional[float] = ..., task_usual_s: _Optional[float] = ..., owner: _Optional[str] = ..., reserved_bytes: _Optional[int] = ...) -> None: ...
 
 class ServingState(_message.Message):
-    __slots__ = ("serving", "state", "progress", "reason", "serving_class", "tokens_per_s", "open", "waiting", "slots", "reserved_bytes", "name", "context", "spare_bytes", "base", "preemptible", "prefill_per_s", "prefill_tokens", "mean_prompt_tokens", "mean_completion_tokens", "gpu")
+    __slots__ = ("serving", "state", "progress", "reason", "serving_class", "tokens_per_s", "open", "waiting", "slots", "reserved_bytes", "name", "context", "spare_bytes", "base", "preemptible", "prefill_per_s", "prefill_tokens", "mean_prompt_tokens", "mean_completion_tokens", "gpu", "reason_code")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
@@ -501,6 +501,7 @@ class ServingState(_message.Message):
     MEAN_PROMPT_TOKENS_FIELD_NUMBER: _ClassVar[int]
     MEAN_COMPLETION_TOKENS_FIELD_NUMBER: _ClassVar[int]
     GPU_FIELD_NUMBER: _ClassVar[int]
+    REASON_CODE_FIELD_NUMBER: _ClassVar[int]
     serving: str
     state: str
     progress: float
@@ -521,7 +522,8 @@ class ServingState(_message.Message):
     mean_prompt_tokens: int
     mean_completion_tokens: int
     gpu: GpuState
-    def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ..., spare_bytes: _Optional[int] = ..., base: _Optional[str] = ..., preemptible: _Optional[bool] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., mean_prompt_tokens: _Optional[int] = ..., mean_completion_tokens: _Optional[int] = ..., gpu: _Optional[_Union[GpuState, _Mapping]] = ...) -> None: ...
+    reason_code: str
+    def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ..., spare_bytes: _Optional[int] = ..., base: _Optional[str] = ..., preemptible: _Optional[bool] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., mean_prompt_tokens: _Optional[int] = ..., mean_completion_tokens: _Optional[int] = ..., gpu: _Optional[_Union[GpuState, _Mapping]] = ..., reason_code: _Optional[str] = ...) -> None: ...
 
 class GpuState(_message.Message):
     __slots__ = ("status", "serving_class", "tokens_per_s", "prefill_per_s", "speedup", "exclusive", "faulty", "preparing")
@@ -1028,20 +1030,22 @@ class Adopt(_message.Message):
     def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., acquire: _Optional[bytes] = ..., token: _Optional[str] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., batched: _Optional[bool] = ..., shelf_token: _Optional[str] = ...) -> None: ...
 
 class TicketAnswer(_message.Message):
-    __slots__ = ("session", "epoch", "instance", "accepted", "reason", "missing_bytes")
+    __slots__ = ("session", "epoch", "instance", "accepted", "reason", "missing_bytes", "reason_code")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_FIELD_NUMBER: _ClassVar[int]
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     MISSING_BYTES_FIELD_NUMBER: _ClassVar[int]
+    REASON_CODE_FIELD_NUMBER: _ClassVar[int]
     session: str
     epoch: int
     instance: int
     accepted: bool
     reason: str
     missing_bytes: int
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., instance: _Optional[int] = ..., accepted: _Optional[bool] = ..., reason: _Optional[str] = ..., missing_bytes: _Optional[int] = ...) -> None: ...
+    reason_code: str
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., instance: _Optional[int] = ..., accepted: _Optional[bool] = ..., reason: _Optional[str] = ..., missing_bytes: _Optional[int] = ..., reason_code: _Optional[str] = ...) -> None: ...
 
 class Withdrawn(_message.Message):
     __slots__ = ("session", "epoch", "before")
@@ -1802,7 +1806,7 @@ class CleanUp(_message.Message):
     def __init__(self, items: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Status(_message.Message):
-    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits", "unaudited", "replica_warnings", "domains", "unconfirmed_people", "expiry_warnings", "training_warnings", "single_copy", "set_aside", "version", "disk", "charter_expires_unix_s", "lacks_organizer", "too_old", "store_full", "keeps_governor_key")
+    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits", "unaudited", "replica_warnings", "domains", "unconfirmed_people", "expiry_warnings", "training_warnings", "single_copy", "set_aside", "version", "disk", "charter_expires_unix_s", "lacks_organizer", "too_old", "store_full", "keeps_governor_key", "idle_code")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     UPTIME_S_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -1836,6 +1840,7 @@ class Status(_message.Message):
     TOO_OLD_FIELD_NUMBER: _ClassVar[int]
     STORE_FULL_FIELD_NUMBER: _ClassVar[int]
     KEEPS_GOVERNOR_KEY_FIELD_NUMBER: _ClassVar[int]
+    IDLE_CODE_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     uptime_s: float
     nodes: int
@@ -1869,7 +1874,8 @@ class Status(_message.Message):
     too_old: _containers.RepeatedCompositeFieldContainer[TooOld]
     store_full: bool
     keeps_governor_key: bool
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: _Optional[bool] = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ..., replica_warnings: _Optional[_Iterable[str]] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., unconfirmed_people: _Optional[int] = ..., expiry_warnings: _Optional[_Iterable[str]] = ..., training_warnings: _Optional[_Iterable[str]] = ..., single_copy: _Optional[_Union[SingleCopy, _Mapping]] = ..., set_aside: _Optional[int] = ..., version: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., charter_expires_unix_s: _Optional[int] = ..., lacks_organizer: _Optional[bool] = ..., too_old: _Optional[_Iterable[_Union[TooOld, _Mapping]]] = ..., store_full: _Optional[bool] = ..., keeps_governor_key: _Optional[bool] = ...) -> None: ...
+    idle_code: str
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: _Optional[bool] = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ..., replica_warnings: _Optional[_Iterable[str]] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., unconfirmed_people: _Optional[int] = ..., expiry_warnings: _Optional[_Iterable[str]] = ..., training_warnings: _Optional[_Iterable[str]] = ..., single_copy: _Optional[_Union[SingleCopy, _Mapping]] = ..., set_aside: _Optional[int] = ..., version: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., charter_expires_unix_s: _Optional[int] = ..., lacks_organizer: _Optional[bool] = ..., too_old: _Optional[_Iterable[_Union[TooOld, _Mapping]]] = ..., store_full: _Optional[bool] = ..., keeps_governor_key: _Optional[bool] = ..., idle_code: _Optional[str] = ...) -> None: ...
 
 class TooOld(_message.Message):
     __slots__ = ("role", "name", "reason")
@@ -2436,7 +2442,7 @@ class Replica(_message.Message):
     def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: _Optional[bool] = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., later_stages: _Optional[_Iterable[str]] = ..., pipeline: _Optional[bytes] = ..., unaudited: _Optional[str] = ..., gpu: _Optional[_Union[GpuState, _Mapping]] = ..., readers: _Optional[_Iterable[_Union[Reader, _Mapping]]] = ...) -> None: ...
 
 class Replicas(_message.Message):
-    __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted", "unaudited", "queued", "too_large", "unserved", "person", "changed")
+    __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted", "unaudited", "queued", "too_large", "unserved", "person", "changed", "reason_code")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
@@ -2455,6 +2461,7 @@ class Replicas(_message.Message):
     UNSERVED_FIELD_NUMBER: _ClassVar[int]
     PERSON_FIELD_NUMBER: _ClassVar[int]
     CHANGED_FIELD_NUMBER: _ClassVar[int]
+    REASON_CODE_FIELD_NUMBER: _ClassVar[int]
     target: str
     release: str
     session: str
@@ -2473,7 +2480,8 @@ class Replicas(_message.Message):
     unserved: str
     person: str
     changed: _containers.RepeatedCompositeFieldContainer[ChangedStanding]
-    def __init__(self, target: _Optional[str] = ..., release: _Optional[str] = ..., session: _Optional[str] = ..., step: _Optional[int] = ..., network: _Optional[str] = ..., tokenizer: _Optional[str] = ..., context: _Optional[int] = ..., definition: _Optional[bytes] = ..., description: _Optional[bytes] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., reason: _Optional[str] = ..., distrusted: _Optional[_Iterable[str]] = ..., unaudited: _Optional[str] = ..., queued: _Optional[bool] = ..., too_large: _Optional[bool] = ..., unserved: _Optional[str] = ..., person: _Optional[str] = ..., changed: _Optional[_Iterable[_Union[ChangedStanding, _Mapping]]] = ...) -> None: ...
+    reason_code: str
+    def __init__(self, target: _Optional[str] = ..., release: _Optional[str] = ..., session: _Optional[str] = ..., step: _Optional[int] = ..., network: _Optional[str] = ..., tokenizer: _Optional[str] = ..., context: _Optional[int] = ..., definition: _Optional[bytes] = ..., description: _Optional[bytes] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., reason: _Optional[str] = ..., distrusted: _Optional[_Iterable[str]] = ..., unaudited: _Optional[str] = ..., queued: _Optional[bool] = ..., too_large: _Optional[bool] = ..., unserved: _Optional[str] = ..., person: _Optional[str] = ..., changed: _Optional[_Iterable[_Union[ChangedStanding, _Mapping]]] = ..., reason_code: _Optional[str] = ...) -> None: ...
 
 class ValidateSession(_message.Message):
     __slots__ = ("session", "top_k")

@@ -77,18 +77,20 @@ class PutChunk(_message.Message):
     def __init__(self, key: _Optional[str] = ..., token: _Optional[str] = ..., size: _Optional[int] = ..., upload: _Optional[str] = ..., answer: _Optional[bool] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class ObjectProgress(_message.Message):
-    __slots__ = ("read_bytes", "stored", "error", "reason", "later")
+    __slots__ = ("read_bytes", "stored", "error", "reason", "later", "reason_code")
     READ_BYTES_FIELD_NUMBER: _ClassVar[int]
     STORED_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     LATER_FIELD_NUMBER: _ClassVar[int]
+    REASON_CODE_FIELD_NUMBER: _ClassVar[int]
     read_bytes: int
     stored: bool
     error: str
     reason: str
     later: bool
-    def __init__(self, read_bytes: _Optional[int] = ..., stored: _Optional[bool] = ..., error: _Optional[str] = ..., reason: _Optional[str] = ..., later: _Optional[bool] = ...) -> None: ...
+    reason_code: str
+    def __init__(self, read_bytes: _Optional[int] = ..., stored: _Optional[bool] = ..., error: _Optional[str] = ..., reason: _Optional[str] = ..., later: _Optional[bool] = ..., reason_code: _Optional[str] = ...) -> None: ...
 
 class GetObject(_message.Message):
     __slots__ = ("key", "token", "signed", "start")
