@@ -142,10 +142,8 @@ def findings(status: m.Status, nodes: Sequence[m.NodeInfo], servers: int = 1) ->
         if names := tuple(machine.name for machine in outdated if machine.role == role):
             found.append(Finding(kind="older", role=role, names=names, count=len(names)))
         if refused := [machine for machine in status.too_old if machine.role == role]:
-            names, reason = (
-                tuple(sorted(machine.name for machine in refused)),
-                min(machine.reason for machine in refused),
-            )
+            names = tuple(sorted(machine.name for machine in refused))
+            reason = min(machine.reason for machine in refused)
             found.append(Finding(kind="too_old", role=role, names=names, count=len(names), details=reason))
     return found
 

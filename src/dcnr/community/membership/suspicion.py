@@ -67,15 +67,13 @@ class Suspicions(dict[PeerId, Suspicion]):
 
     def suspect(self, now: Instant, known: ViewEntry, accuser: PeerId) -> bool:
         """Record that ``accuser`` ('' = this process) suspects the peer ``known`` to be dead. Returns whether the suspicion is new."""
-        suspicion = self.get(known.record.peer)
-        if suspicion is None:
-            if accuser and sum(accuser in suspicion.accusers for suspicion in self.values()) >= OPEN_MOST:
-                return False
-            suspicion = self[known.record.peer] = Suspicion(known=known, since=now)
+        if (suspicion := self.get(known.record.peer)) is not None:
             suspicion.accusers.add(accuser)
-            return True
-        suspicion.accusers.add(accuser)
-        return False
+            return False
+        if accuser and sum(accuser in other.accusers for other in self.values()) >= OPEN_MOST:
+            return False
+        self[known.record.peer] = Suspicion(known=known, since=now, accusers={accuser})
+        return True
 
     def claim(self, now: Instant, known: ViewEntry, source: PeerId) -> None:
         """Queue for probing an unknown or dead peer whose record ``source`` brought. Limited per source and subnet, against fakes."""

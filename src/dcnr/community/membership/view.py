@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import Enum
 from functools import lru_cache
+from itertools import takewhile
 from typing import Any
 
 from dcnr.base.limits import Limits
@@ -189,12 +190,8 @@ class View:
 
     def changed_after(self, number: int, most: int) -> list[ViewEntry]:
         """Returns up to ``most`` entries of the membership table that changed after its change ``number``, oldest first."""
-        changed: list[ViewEntry] = []
-        for known in reversed(self._peers.values()):
-            if known.change <= number:
-                break
-            changed.append(known)
-        return changed[::-1][:most]
+        newest_first = takewhile(lambda known: known.change > number, reversed(self._peers.values()))
+        return list(newest_first)[::-1][:most]
 
     def closest(self, target: int, count: int, fit: Callable[[ViewEntry], bool]) -> list[ViewEntry]:
         """Returns the ``count`` peers that pass ``fit`` and are closest to ``target`` by XOR distance, the closest first."""

@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -420,28 +420,22 @@ def _placed(
     if own is None or new.id in own.ends or any(new.id in known[one].ends for one in competing):
         return current, competing  # It is on another branch, or was replaced.
     if own.id in new.ends:
-        lineage = _lineage(new.follows, known)
+        lineage = {version.id for version in _lineage(new.follows, known)}
         return new.id, tuple(one for one in competing if known[one].follows in lineage and one not in new.ends)
     others = (*(one for one in competing if one not in new.ends), new.id)
     return current, others[:COMPETING_MOST]
 
 
-def _lineage(version: str, known: Mapping[str, Version]) -> set[str]:
-    """Returns the ids of a charter version and of all that authorized it (:attr:`Version.follows`), back to the first one."""
-    lineage: set[str] = set()
+def _lineage(version: str, known: Mapping[str, Version]) -> Iterator[Version]:
+    """Yields a charter version and all that authorized it (:attr:`Version.follows`), back to the first one."""
     while version:
-        lineage.add(version)
+        yield known[version]
         version = known[version].follows
-    return lineage
 
 
 def _successor(version: str, current: str, known: Mapping[str, Version]) -> Version | None:
     """Returns the charter version that directly follows ``version`` in the chain that leads to ``current``, if there is one."""
-    while current:
-        if known[current].follows == version:
-            return known[current]
-        current = known[current].follows
-    return None
+    return next((later for later in _lineage(current, known) if later.follows == version), None)
 
 
 def _ancestors(versions: Iterable[str], known: Mapping[str, Version]) -> set[str]:

@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
-from itertools import accumulate, pairwise
+from itertools import accumulate, chain, pairwise
 from typing import Any, Protocol
 
 from dcnr.base.json_documents import field_values, parsing
@@ -122,7 +122,7 @@ class Evidence:
     @property
     def entered(self) -> frozenset[Sha256]:
         """Hashes of the examples and tensors that the accused PNode has received in the wrong step."""
-        return frozenset((*_each(self.claim.rows), *_each(self.claim.received)))
+        return frozenset(chain(*self.claim.rows.values(), *self.claim.received.values()))
 
     @property
     def inputs(self) -> tuple[Sha256, ...]:
@@ -183,10 +183,6 @@ class Evidence:
             if other.grad_scale != claim.grad_scale:
                 return "another clipping factor"
         return ""
-
-
-def _each(hashes: Mapping[Any, Iterable[Sha256]]) -> Iterable[Sha256]:
-    return (sha256 for each in hashes.values() for sha256 in each)
 
 
 # --- as it is stored, and as a file --------------------------------------------------------------------------

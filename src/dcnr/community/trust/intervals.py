@@ -62,18 +62,12 @@ def contradictions(
     for receiver, claim in claims.items():
         for directed_edge, received in claim.received.items():
             for sender, other in claims.items():
-                if (
-                    sender not in (receiver, *silent)
-                    and directed_edge in other.sent
-                    and other.sent[directed_edge] != received
-                ):
+                if sender not in (receiver, *silent) and other.sent.get(directed_edge, received) != received:
                     pairs.append((sender, receiver, directed_edge[0]))
     return pairs
 
 
 def first_difference(claimed: Sequence[StepReceipt], computed: Sequence[StepReceipt]) -> int:
     """Returns the first step in which an auditor's results (``computed``, which may end early) differ from a host's; 0 = none."""
-    for ours, theirs in zip(claimed, computed, strict=False):
-        if ours.result != theirs.result:
-            return ours.step
-    return 0
+    pairs = zip(claimed, computed, strict=False)
+    return next((ours.step for ours, theirs in pairs if ours.result != theirs.result), 0)

@@ -96,10 +96,8 @@ class Certificates:
         ``operators``: those of the charter. A certificate for the PNode itself comes before one for its invite, and an operator can
         revoke its trust in a single PNode of an invite. Of several operators, the one that was first counts.
         """
-        for operator, certificate in self._covering(peer, invite, operators):
-            if certificate.until_unix_s > now_unix_s:
-                return operator
-        return ""
+        covering = self._covering(peer, invite, operators)
+        return next((operator for operator, certificate in covering if certificate.until_unix_s > now_unix_s), "")
 
     def last_to_expire(self, peer: str, invite: str, operators: Collection[str]) -> OperatorCertificate | None:
         """The certificate with which the trust in a PNode ends or has ended; ``None`` if it has none, or all are revoked."""

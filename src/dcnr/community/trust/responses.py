@@ -214,11 +214,9 @@ class ResponseReceipt:
 
     def is_audit_of(self, response: ResponseReceipt) -> bool:
         """Whether this is a complete recomputation of ``response``, whose bits must be equal."""
-        return (self.audit, self.serving_class, self.vocabulary) == (
-            response.id,
-            response.serving_class,
-            response.vocabulary,
-        ) and (len(self.tokens), len(self.cuts)) == (len(response.tokens), len(response.hosts) - 1)
+        is_comparable = (self.serving_class, self.vocabulary) == (response.serving_class, response.vocabulary)
+        is_complete = (len(self.tokens), len(self.cuts)) == (len(response.tokens), len(response.hosts) - 1)
+        return self.audit == response.id and is_comparable and is_complete
 
 
 def streamed_receipt(
