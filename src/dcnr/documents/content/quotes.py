@@ -8,7 +8,7 @@ from functools import lru_cache
 from dcnr.documents.content.excerpts import Excerpt, joined_text
 from dcnr.documents.content.outline import Block, Span, outline
 from dcnr.documents.content.passages import HEADING_SEPARATOR, LINK_TARGET, Passage
-from dcnr.documents.language.terms import UNSPACED
+from dcnr.documents.language.terms import UNSPACED, UNSPACED_WORD_CHARACTERS
 
 CANDIDATES = 5
 """Number of quotes from which a model chooses."""
@@ -16,15 +16,13 @@ QUOTE_WORDS = 60
 """Length limit of a quote without its introduction, unless one sentence is longer."""
 _HEADINGS = 2
 """Number of the nearest headings in a label."""
-_UNSPACED_WORD_CHARACTERS = 2
-"""Assumed length of a word in a script without spaces."""
 
 
 def word_count(text: str) -> int:
     """Returns the number of words that a reader sees in a text of any script."""
     spaced = LINK_TARGET.sub("", text)
     unspaced_characters = sum(map(len, UNSPACED.findall(spaced)))
-    return len(spaced.split()) + unspaced_characters // _UNSPACED_WORD_CHARACTERS
+    return len(spaced.split()) + unspaced_characters // UNSPACED_WORD_CHARACTERS
 
 
 def label_names(passage: Passage) -> list[str]:

@@ -10,13 +10,11 @@ from typing import NamedTuple
 from dcnr.documents.language.dates import find_dates
 from dcnr.documents.language.folding import fold_for_search
 from dcnr.documents.language.sentences import ITEM
-from dcnr.documents.language.terms import UNSPACED, date_terms, word_terms, words
+from dcnr.documents.language.terms import UNSPACED, UNSPACED_WORD_CHARACTERS, date_terms, word_terms, words
 from dcnr.documents.language.words import load
 
 _CHARACTERS = 300
 """Characters that are read at the beginning and at the end of a long message, where its question usually is."""
-_UNSPACED_WORD_CHARACTERS = 2
-"""Assumed length of a word in a script without spaces."""
 _PRONOUN_FOLLOW_UP_WORDS = 3
 """A question with a pronoun is a follow-up if it has at most this many content words."""
 _CONTINUATION_FOLLOW_UP_WORDS = 1
@@ -54,7 +52,7 @@ class Question(NamedTuple):
         marker, count = ITEM.match(text), 0.0
         for word in set(words(fold_for_search(text[marker.end() :] if marker else text))):
             if UNSPACED.match(word):
-                count += sum(character not in self.terms for character in word) / _UNSPACED_WORD_CHARACTERS
+                count += sum(character not in self.terms for character in word) / UNSPACED_WORD_CHARACTERS
             elif self.terms.keys().isdisjoint(word_terms(word)):
                 count += 1
         return count
@@ -71,7 +69,7 @@ def read_question(text: str) -> Question:
     content = tuple(word for word in given if word in acronyms or (word not in _ALWAYS and word not in language))
     weights: dict[str, float] = defaultdict(float)
     for word in content:
-        count = len(word) / _UNSPACED_WORD_CHARACTERS if UNSPACED.match(word) else 1
+        count = len(word) / UNSPACED_WORD_CHARACTERS if UNSPACED.match(word) else 1
         parts = word_terms(word)
         for term in parts:
             weights[term] += count / len(parts)

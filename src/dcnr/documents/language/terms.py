@@ -14,6 +14,8 @@ _HAN = "\u3005\u3400-\u9fff\U00020000-\U000323af"
 _UNSPACED = f"{_HAN}\u3041-\u309a\u30a1-\u30fa\u30fc\u0e01-\u0eff\u1000-\u109f\u1780-\u17d3\uac00-\ud7a3"
 """Chinese, Japanese, Thai, Lao, Burmese and Khmer have no spaces between words, and Korean has none before its particles."""
 UNSPACED = re.compile(f"[{_UNSPACED}]")
+UNSPACED_WORD_CHARACTERS = 2
+"""Assumed length of a word in a script without spaces."""
 _INDIC = "\u0900-\u0963\u0970-\u0dff\u0f40-\u0fbc"
 """Scripts whose vowels are combining marks, at which ``\\w`` would end a word."""
 _WORD = re.compile(rf"[0-9]+(?:[-./:][0-9]+)*|[{_UNSPACED}]+|(?:[^\W\d_{_UNSPACED}]+|[{_INDIC}]+)+")

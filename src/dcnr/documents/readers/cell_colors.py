@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
 from typing import NamedTuple
 
 from dcnr.documents.readers.doubts import is_colored
@@ -59,11 +58,7 @@ def has_color_code(rows: Sequence[Row]) -> bool:
         for column, slot in enumerate(row):
             if slot.text and stripes.setdefault((number % period, column), slot.color) != slot.color:
                 return True
-    changes = set()
-    for above, row in pairwise(rows[:period]):  # A stripe changes the color of every cell.
-        changes = {
-            upper.color != slot.color
-            for upper, slot in zip(above[1:], row[1:], strict=True)
-            if upper.text and slot.text
-        }
-    return len(changes) > 1
+    if period == 1:
+        return False
+    pairs = zip(rows[0][1:], rows[1][1:], strict=True)  # A stripe changes the color of every cell.
+    return len({upper.color != slot.color for upper, slot in pairs if upper.text and slot.text}) > 1

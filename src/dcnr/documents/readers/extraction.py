@@ -71,9 +71,8 @@ def extract(name: str, data: bytes) -> tuple[str, bytes]:
     if (first := next((one for one in blocks if clean(one.text)), None)) is None:
         raise InvalidData(f"it has no text ({note})" if note else "it has no text", reason_code="file_without_text")
     # Metadata are often left over from a template, so a first heading that stands above all others is preferred.
-    if [block for block in blocks if 0 < block.level <= first.level and block.text.strip() and not block.quote] == [
-        first
-    ]:
+    top = [block for block in blocks if 0 < block.level <= first.level and block.text.strip() and not block.quote]
+    if top == [first]:
         title = first.text
     title = (clean(title) or path.stem)[:HEADING_CHARACTERS]
     source = sha256_of(data)

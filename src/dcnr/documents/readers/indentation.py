@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator
 
 SLACK_CHARACTERS = 1.5
 """Indentations that differ by less are the same, as those of numbers that are aligned on the right."""
+STEP_CHARACTERS = 16
+"""Text that begins farther to the right of the line or marker above it is centered, or in another column."""
 _CHARACTERS_PER_UNIT = {"in": 14.4, "cm": 5.67, "mm": 0.567, "pt": 0.2, "px": 0.15, "em": 2, "rem": 2, "ex": 1, "ch": 1}
 _WIDE_SPACES = str.maketrans(dict.fromkeys("\u2003\u3000", "  "))
 

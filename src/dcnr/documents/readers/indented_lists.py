@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable
 from itertools import groupby, pairwise
 
-from dcnr.documents.readers.indentation import SLACK_CHARACTERS, ancestors, typed_indent
+from dcnr.documents.readers.indentation import SLACK_CHARACTERS, STEP_CHARACTERS, ancestors, typed_indent
 from dcnr.documents.readers.passages import Block
 from dcnr.documents.readers.typography import BULLET
 
@@ -15,8 +15,6 @@ _ITEM_CHARACTERS = 120
 """A longer paragraph is prose, whose indentation may mark a quotation or a first line."""
 _NAME_CHARACTERS = 55
 """A longer line above an indented one may be wrapped, with a hanging indent."""
-_STEP_CHARACTERS = 16
-"""A line that begins farther to the right of the one above it is centered, or in another column."""
 _LONE_ITEMS_MOST = 4
 """More lines without members between two groups are rather paragraphs between two lists."""
 _AMOUNT = r" ?(?:[€$£] ?\d|\d[\d.,' ]*(?:[€$£]|[A-Z]{3}\b|[Ee]uro))"
@@ -34,8 +32,7 @@ def indented_lists(blocks: Iterable[Block]) -> list[Block]:
 
 
 def _may_be_items(block: Block) -> bool:
-    is_paragraph = not (block.level or block.row or block.depth or block.is_code)
-    return is_paragraph and all(len(line.strip()) <= _ITEM_CHARACTERS for line in block.text.split("\n"))
+    return block.is_prose and all(len(line.strip()) <= _ITEM_CHARACTERS for line in block.text.split("\n"))
 
 
 def _with_items(paragraphs: list[Block]) -> list[Block]:
@@ -107,6 +104,6 @@ def _is_group(lines: list[Block]) -> bool:
         return False  # No list returns to a level that it has skipped.
     for above, line in pairwise(lines):
         is_wrapped = len(above.text) > _NAME_CHARACTERS and line.text[0].islower()
-        if is_wrapped or line.indent - above.indent > _STEP_CHARACTERS:
+        if is_wrapped or line.indent - above.indent > STEP_CHARACTERS:
             return False
     return not any(_CODE.search(line.text) for line in lines)

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 from itertools import groupby, pairwise
 
-from dcnr.documents.readers.indentation import SLACK_CHARACTERS, typed_indent
+from dcnr.documents.readers.indentation import SLACK_CHARACTERS, STEP_CHARACTERS, typed_indent
 from dcnr.documents.readers.indented_lists import indented_lists
 from dcnr.documents.readers.passages import Block
 from dcnr.documents.readers.typography import BULLET
@@ -21,8 +21,6 @@ _SIGN = r"\[[ xX]\]|[+☐☑☒✓✔✗✘]"
 MARKER = re.compile(rf"(?:(?P<bullet>{_BULLET})|(?:(?P<number>{_NUMBER})|{_SIGN})\s+)(?=\S)")
 _INNER_MARKER = re.compile(r"(?P<bullet>o(?:\s+(?=[A-Z\d])|\s{2,}))|(?P<number>\d\d?(?:\.\d\d?)+)\.?\s")
 """A marker that only counts inside a list. Elsewhere it is rather a word, a time or an amount."""
-_STEP_CHARACTERS = 16
-"""Text that begins farther to the right of a marker is centered, or in another column."""
 _WRAPPED_CHARACTERS = 60
 """Least width at which text is wrapped."""
 
@@ -49,7 +47,7 @@ class Nesting:
         return len(self._open)
 
     def _close(self, indent: float, limit: float) -> None:
-        while self._open and not indent - _STEP_CHARACTERS <= self._open[-1][0] <= limit:
+        while self._open and not indent - STEP_CHARACTERS <= self._open[-1][0] <= limit:
             self._open.pop()
 
 
@@ -58,14 +56,11 @@ def _split_at_items(block: Block) -> list[Block]:
     lines = block.text.strip("\n").expandtabs().split("\n")
     indents = list(map(typed_indent, lines))
     starts = [number for number, line in enumerate(lines) if MARKER.match(line.lstrip())]
-    if len(starts) <= 1 or not _may_be_typed_item(block):
+    if len(starts) <= 1 or not block.is_prose:
         return [block]
     starts = sorted([*starts, *_prose_starts(lines, indents, starts)])
-    pieces = []
-    for start, end in zip([0, *starts], [*starts, len(lines)], strict=True):
-        if start < end:
-            pieces.append(block._replace(text="\n".join(lines[start:end])))
-    return pieces
+    edges = pairwise([0, *starts, len(lines)])
+    return [block._replace(text="\n".join(lines[start:end])) for start, end in edges if start < end]
 
 
 def _prose_starts(lines: list[str], indents: list[int], starts: list[int]) -> Iterator[int]:
@@ -100,7 +95,7 @@ def typed_lists(paragraphs: Iterable[Block]) -> list[Block]:
     for block in paragraphs:
         text, indent = block.text.lstrip(), block.indent + typed_indent(block.text)
         marker = MARKER.match(text) or (_INNER_MARKER.match(text) if pairs and pairs[-1][1].depth else None)
-        if not _may_be_typed_item(block):
+        if not block.is_prose:
             nesting, listed = Nesting(), block
         elif marker:
             depth = nesting.item(indent, _kind(text))
@@ -121,7 +116,3 @@ def typed_lists(paragraphs: Iterable[Block]) -> list[Block]:
 def with_typed_lists(blocks: Iterable[Block]) -> list[Block]:
     """Marks the lists that are typed in the lines of ``blocks``."""
     return typed_lists(piece for block in blocks for piece in _split_at_items(block))
-
-
-def _may_be_typed_item(block: Block) -> bool:
-    return not (block.level or block.row or block.depth or block.is_code)

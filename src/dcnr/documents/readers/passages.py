@@ -70,6 +70,11 @@ class Block(NamedTuple):
     quote: int = 0
     """Nesting of the quotation in which the paragraph stands, from 1; 0 for the document's own words."""
 
+    @property
+    def is_prose(self) -> bool:
+        """Whether the block is no heading, row, code or part of a list."""
+        return not (self.level or self.row or self.depth or self.is_code)
+
 
 class _Part(NamedTuple):
     """A row or a piece of prose. A passage that begins with it repeats ``above``, and one that ends with it ``below``."""

@@ -34,7 +34,7 @@ class _Line(NamedTuple):
 
 def split_at_marks(block: Block) -> Iterator[Block]:
     """Divides a paragraph where its number of typed ``>`` marks changes, and turns the marks into depths."""
-    if ">" not in block.text or block.row or block.level or block.is_code or block.depth:
+    if ">" not in block.text or not block.is_prose:
         yield block
         return
     lines: list[tuple[int, str]] = []

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
-from collections.abc import Iterator
 from itertools import pairwise
 
 from dcnr.documents.language.folding import fold_in_place
@@ -178,13 +177,7 @@ def with_keys(rows: list[Row], doubts: set[str]) -> list[Row]:
     if lacks_text(doubts) or not _are_groups(groups):
         doubts.add(UNGROUPED)
         return rows
-    return list(_filled_down(groups))
-
-
-def _filled_down(groups: list[list[Row]]) -> Iterator[Row]:
-    for group in groups:
-        for row in group:
-            yield [group[0][0], *row[1:]]
+    return [[group[0][0], *row[1:]] for group in groups for row in group]
 
 
 def _are_groups(groups: list[list[Row]]) -> bool:

@@ -38,10 +38,8 @@ def arranged(boxes: _Band) -> _Band:
     if len(cards := _rows_of_cards(rows)) > 1:
         return _in_turn(cards)
     if len(rows) > 1 and all(box.is_line for box in boxes):
-        ordered = []
-        for _, run in groupby(rows, lambda row: len(row) > 1):
-            ordered += _grid(list(run))
-        return ordered
+        runs = groupby(rows, lambda row: len(row) > 1)
+        return [box for _, run in runs for box in _grid(list(run))]
     if len(rows) > 1 and len(columns) > 1 and _are_labels(columns[0]):
         begins_section = [any(box in columns[0] for box in row) for row in rows]
         if _are_labels(rows[0]) and all(begins_section[1:]):
@@ -81,10 +79,7 @@ def _core(box: TextBox, axis: _Axis) -> tuple[float, float]:
 
 
 def _in_turn(parts: list[_Band]) -> _Band:
-    ordered = []
-    for part in parts:
-        ordered += arranged(part)
-    return ordered
+    return [box for part in parts for box in arranged(part)]
 
 
 def _are_labels(band: _Band) -> bool:
@@ -123,7 +118,7 @@ def _between_wide_boxes(rows: list[_Band]) -> list[_Band]:
 
 def _grid(rows: list[_Band]) -> _Band:
     """Returns rows of boxes as a table if they form columns, such as prices below their names."""
-    boxes = _joined(rows, [False] * len(rows))[0]
+    boxes = [box for row in rows for box in row]
     if len(cards := _rows_of_cards(rows)) > 1:
         return _in_turn(cards)
     columns = bands(boxes, "x")

@@ -30,10 +30,7 @@ def read_links(text: pypdfium2.PdfTextPage, upright: pypdfium2.PdfMatrix) -> lis
         if url.value and (words := text.get_text_bounded(*edges).split()):
             link = Link(url.value.decode(errors="replace"), Box(*upright.on_rect(*edges)), words[-1])
             parts[url.value].append(link)
-    links = []
-    for own in parts.values():
-        links += [link for link in own if not any(_goes_on(link.box, other.box) for other in own)]
-    return links
+    return [link for own in parts.values() for link in own if not any(_goes_on(link.box, other.box) for other in own)]
 
 
 def _goes_on(box: Box, other: Box) -> bool:
@@ -47,10 +44,8 @@ def _goes_on(box: Box, other: Box) -> bool:
 def write_targets(pages: list[Page]) -> set[str]:
     """Adds the targets of each page's links to its lines, and returns doubts."""
     doubts: set[str] = set()
-    texts, urls = [], []
-    for page in pages:
-        texts.append(" ".join(map(line_text, page.lines)))
-        urls += [link.url for link in page.links]
+    texts = [" ".join(map(line_text, page.lines)) for page in pages]
+    urls = [link.url for page in pages for link in page.links]
     useful = Links(urls, sum(map(len, texts)), doubts)
     for page, text in zip(pages, texts, strict=True):
         for link in sorted(page.links, key=lambda link: -link.box.right):  # A target shifts the text to its right.

@@ -114,14 +114,9 @@ def even_sizes(pages: list[Page]) -> None:
     """Gives text of nearly the usual size that size in a tilted scan, so that a line that was guessed larger is no heading."""
     if not any(page.is_tilted_scan for page in pages):
         return
-    sizes = []
-    for page in pages:
-        for line in page.lines:
-            for span in line:
-                sizes += [span.size] * len(span.text)
-    usual = median(sizes)
-    for page in pages:
-        for line in page.lines:
-            line[:] = [
-                span._replace(size=usual) if abs(span.size / usual - 1) < _SIZE_ERROR_SHARE else span for span in line
-            ]
+    lines = [line for page in pages for line in page.lines]
+    usual = median(span.size for line in lines for span in line for _ in span.text)
+    for line in lines:
+        line[:] = [
+            span._replace(size=usual) if abs(span.size / usual - 1) < _SIZE_ERROR_SHARE else span for span in line
+        ]
