@@ -16,7 +16,7 @@ from typing import Any
 
 from dcnr.base.platform.loop_thread import LoopThread
 from dcnr.base.platform.progress_bar import progress_bar
-from dcnr.cli.gateway import open_keys
+from dcnr.cli.gateway import require_packages
 from dcnr.cli.show.output import print_table, printable, say, warn
 from dcnr.client.evaluation.documents import Questioner
 from dcnr.client.evaluation.grading import RELATED, RESULTS, RIGHT, WRONG
@@ -93,7 +93,7 @@ async def _unload(network: str, model: str, precision: str) -> None:
 @contextmanager
 def _own_gateway(network: str, model: str, precision: str) -> Iterator[Questioner]:
     """Runs a gateway that only this process can use. It is not announced, and shares the index of ``dcnr documents search``."""
-    open_keys("", None)  # It names missing packages.
+    require_packages()
     key, stopping = secrets.token_urlsafe(), asyncio.Event()
     options = GatewayOptions(
         network="", listen=_LISTEN, home=state_folder(), keys=(key,), precision=precision, warn=warn

@@ -185,13 +185,11 @@ def parse_origins(text: str) -> tuple[str, ...]:
 
 
 def _origin(given: str) -> str:
-    try:
+    with suppress(ValueError):
         url = urlsplit(given.lower())
         default_port = url.port is not None and url.port == {"http": 80, "https": 443}.get(url.scheme)
         if url.scheme and url.hostname and not (url.path.strip("/") or url.query or {"@", "*"} & {*url.netloc}):
             return f"{url.scheme}://{url.netloc.rpartition(':')[0] if default_port else url.netloc}"
-    except ValueError:
-        pass
     raise UsageError(f"--allow-origin {given}: expected SCHEME://HOST[:PORT], as in https://chat.example.org, or *")
 
 
@@ -200,11 +198,16 @@ def has_packages() -> bool:
     return importlib.util.find_spec("uvicorn") is not None
 
 
+def require_packages(subject: str = "the gateway") -> None:
+    """Raises :class:`Unavailable` with the command that installs the web server's packages, if they are missing."""
+    if not has_packages():
+        raise Unavailable(f"{subject} needs more packages: {extra_command('http')}")
+
+
 def open_keys(url: str, file: Path | None) -> tuple[str, ...]:
     """Returns the API keys in ``file`` (none for ``None``), and prints the key if it had to be created. Raises :class:`Unavailable` if the
     gateway's packages are missing, or if the file has no key."""
-    if not has_packages():
-        raise Unavailable(f"the gateway needs more packages: {extra_command('http')}")
+    require_packages()
     if file is None:
         return ()
     from dcnr.runtime.driver.keys import open_api_keys

@@ -14,12 +14,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from dcnr.base.installation import extra_command
 from dcnr.base.limits import LIMITS
 from dcnr.base.platform import processes
 from dcnr.base.platform.durable import remove
 from dcnr.cli.flags import PNODE, headings, pnode_flags, pnode_keywords, spelled
-from dcnr.cli.gateway import has_packages
+from dcnr.cli.gateway import require_packages
 from dcnr.cli.governor_key import fetch_key, say_fetched
 from dcnr.cli.metrics import MetricsOption, open_metrics, parse_metrics
 from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
@@ -212,8 +211,7 @@ def _page_address(text: str) -> str:
         raise UsageError(
             f"--http {text}: whoever reaches this dashboard commands the PNode, so it needs a loopback address"
         )
-    if not has_packages():
-        raise Unavailable(f"--http needs more packages: {extra_command('http')}")
+    require_packages("--http")
     return address
 
 

@@ -7,10 +7,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dcnr.base.installation import extra_command
-from dcnr.cli.gateway import has_packages, open_keys
+from dcnr.cli.gateway import open_keys, require_packages
 from dcnr.cli.show.output import warn
-from dcnr.errors import Unavailable, UsageError
+from dcnr.errors import UsageError
 from dcnr.runtime.home.addresses import PORT_MOST, is_local, parse_listen
 
 if TYPE_CHECKING:
@@ -38,8 +37,7 @@ MetricsKeyFileOption = Annotated[
 def parse_metrics(text: str) -> str:
     """Parses ``--metrics``. Raises :class:`UsageError`, and :class:`Unavailable` if packages are missing."""
     address = parse_listen(text, "--metrics")
-    if not has_packages():
-        raise Unavailable(f"--metrics needs more packages: {extra_command('http')}")
+    require_packages("--metrics")
     return address
 
 

@@ -7,6 +7,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -334,10 +335,8 @@ def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
         founder=founder,
         documents=documents,
         model=answers["model"] if "model" in record.done else choose_model(interview, pnode, compute),
-        domain=domain,
-        acme_directory=place.acme_directory,
+        **asdict(place),
         http_port=int(answers["http_port"]),
-        system=place.system,
         compute=compute,
         store=store,
         second_server=second,

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from dcnr.cli import domain as https
 from dcnr.cli.founding import questions
-from dcnr.cli.gateway import open_keys
+from dcnr.cli.gateway import require_packages
 from dcnr.runtime.home.ports import is_free
 
 _HTTP_PORTS = range(8000, 8100)
@@ -14,17 +14,19 @@ _HTTP_PORTS = range(8000, 8100)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Place:
-    """The fields of a :class:`~dcnr.cli.founding.steps.Plan` that depend on where people are."""
+    """The settings of a founding that depend on where people are."""
 
     domain: str = ""
+    """The community's domain name; '' = people are in the local network."""
     acme_directory: str = ""
     system: bool = False
+    """Whether the services are systemd units of the system."""
 
 
 def ask_place(interview: questions.Interview, accept_terms: bool) -> Place:
     """Asks where people are, and checks the account, the DNS record and the consent that a domain name needs."""
     ask, answers = interview.answer, interview.answers
-    open_keys("", None)  # Names the gateway's missing packages.
+    require_packages()
     directory = answers.get("acme_directory", "")
     question = "Are the members in this local network (lan), or anywhere (internet)?"
     if ask("people", question, questions.parse_place, "lan") == "lan":

@@ -14,6 +14,7 @@ from dcnr.base.platform.shell import quote
 from dcnr.cli.charter_drafts import read_files
 from dcnr.cli.connection import open_client
 from dcnr.cli.founding import bucket, second_server
+from dcnr.cli.founding.place import Place
 from dcnr.cli.founding.questions import NONE
 from dcnr.cli.founding.record import ORCHESTRATOR_PORT, Record, charter_file
 from dcnr.cli.founding.runner import StepRunner, await_orchestrator
@@ -40,20 +41,15 @@ Your own link has the page "Organize": let in those who have joined by the link 
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class Plan(Place):
     """The checked answers of a founder."""
 
     name: str
     founder: str
     documents: str
     model: str
-    domain: str
-    """The community's domain name; '' = people are in the local network."""
-    acme_directory: str
     http_port: int
     """The port of the pages without a domain."""
-    system: bool
-    """Whether the services are systemd units of the system."""
     compute: bool
     """Whether the founder's PNode runs on this machine."""
     pnode_options: tuple[str, ...]
