@@ -286,11 +286,8 @@ def _addressing(document: DocumentText) -> str:
 
     quotes = addressing_quotes(document.title, ((passage.heading, passage.text) for passage in document.passages))
     quoted = ", ".join(f'"{quote}"' for quote in quotes)
-    return (
-        f"this seems to address the assistant, so it is left out unless you run `dcnr documents keep` (others can be missed): {quoted}"
-        if quotes
-        else ""
-    )
+    effect = "it is left out unless you run `dcnr documents keep` (others can be missed)"
+    return f"this seems to address the assistant, so {effect}: {quoted}" if quotes else ""
 
 
 def delete_search_index() -> None:

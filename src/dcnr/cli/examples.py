@@ -30,15 +30,11 @@ _DETAILS = {"changed": "pending (passage changed)", "outdated": "outdated (passa
 
 def corrections_note(reply: Mapping[str, Any]) -> str:
     """Names the corrections that a request has sent back to review, or left without a passage."""
-    named = [
-        f'correction {correction["number"]} ("{correction["question"]}") '
-        + (
-            "has lost its passage"
-            if correction["status"] == "outdated"
-            else "goes back to review: its passage has changed"
-        )
-        for correction in reply.get("corrections", ())
-    ]
+    named = []
+    for correction in reply.get("corrections", ()):
+        is_outdated = correction["status"] == "outdated"
+        effect = "has lost its passage" if is_outdated else "goes back to review: its passage has changed"
+        named.append(f'correction {correction["number"]} ("{correction["question"]}") {effect}')
     if more := reply.get("corrections_total", 0) - len(named):
         named.append(f"`dcnr examples list` shows {more:,} more such corrections")
     return "; ".join(named)

@@ -284,9 +284,8 @@ def _free_name(net: Client, origin: Mapping[str, str | int], same_file: Sequence
     name, digest = str(origin["gguf"]), str(origin["digest"])
     if (taken := exact_release(net, name)) is None:
         return name
-    difference = (
-        "another tokenizer or chat template" if taken.release.origin.get("digest") == digest else "other weights"
-    )
+    is_same_file = taken.release.origin.get("digest") == digest
+    difference = "another tokenizer or chat template" if is_same_file else "other weights"
     suffix = same_file[-1].release.id if same_file else digest
     free = f"{name}-{suffix[:_SUFFIX_DIGITS]}"
     warn(f"the release {name} has {difference} and never changes: use the name {free} for this import")

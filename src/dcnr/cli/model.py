@@ -176,10 +176,9 @@ def _lengths(model: Model) -> dict[str, str]:
     """The field of ``dcnr model show`` with a language model's positions and default row length; none for other models."""
     from dcnr.model.positions import declared_length, positions
 
-    most = positions(model)
-    return (
-        {"positions": f"{most:,}; sessions train on {declared_length(model.definition):,} by default"} if most else {}
-    )
+    if not (count := positions(model)):
+        return {}
+    return {"positions": f"{count:,}; sessions train on {declared_length(model.definition):,} by default"}
 
 
 @app.command("analyze")

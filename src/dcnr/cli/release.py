@@ -12,7 +12,7 @@ from dcnr.base.platform.progress_bar import progress_bar
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import moment, print_fields, print_json, print_result, print_table, say, size, warn
+from dcnr.cli.show.output import moment, print_fields, print_result, print_table, size, warn
 from dcnr.model.recipe.recipe import NOT_REPEATABLE
 
 if TYPE_CHECKING:
@@ -57,9 +57,8 @@ def came_from(info: ReleaseInfo) -> str:
         case {"folder": folder}:
             return f"the folder {folder}"
         case {"session": session, "step": step, **more}:
-            return f"session {str(session)[:12]} at step {step}" + (
-                f", which began with {more['base']}" if "base" in more else ""
-            )
+            base = f", which began with {more['base']}" if "base" in more else ""
+            return f"session {str(session)[:12]} at step {step}{base}"
     return ""
 
 
@@ -191,12 +190,8 @@ def rollback(
     """Make a model's previous release current again. If there is none, return to the release from which the current one was trained."""
     with open_client(network) as net:
         current = net.roll_back(model, force=force)
-        if json:
-            print_json({"network_name": model, "current": None if current is None else release_facts(current)})
-        elif current is None:
-            say(f"{model} has no current release: there was none before")
-        else:
-            say(f"{_is_current(current)} again")
+        line = f"{_is_current(current)} again" if current else f"{model} has no current release: there was none before"
+        print_result(json, {"network_name": model, "current": current and release_facts(current)}, line)
         tell_mirrored(net, "current")
 
 

@@ -91,11 +91,10 @@ def serve(
         raise AddressInUse(f"{error}. Choose another {port_option}") from error
     with running_network(network, "this model", gpu=gpu) as (address, has_own_gpu):
         with connect(address) as net:
-            target = (
-                _imported(net, Path(name), yes)
-                if is_folder
-                else with_hub(net, name or default_model(net, yes), yes, CONTEXT)
-            )
+            if is_folder:
+                target = _imported(net, Path(name), yes)
+            else:
+                target = with_hub(net, name or default_model(net, yes), yes, CONTEXT)
         warn(f"loading {target} on the network at {address}")
 
         def ready(url: str) -> None:

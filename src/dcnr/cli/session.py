@@ -103,11 +103,10 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     def machine(peer: str) -> str:
         return with_owner(names.of(peer[:12]), owners.get(peer, ""))
 
-    record = json_module.loads(files.record)
-    recorded = Record.from_bytes(files.record).recipe
+    record = Record.from_bytes(files.record)
+    recorded, init = record.recipe, json_module.loads(files.record)["init"]
     recipe = trained(recorded, map(Entry.from_bytes, files.entries)).to_json()
     definition = json_module.loads(files.definition)
-    init = record["init"]
     optimizers = {n["id"]: n["config"]["optimizer"] for n in definition["nodes"] if "optimizer" in n["config"]}
     placement = {location.vnode: location.peer for location in info.placement}
     twins = {twin.peer: twin.twin for twin in info.twins}
@@ -154,7 +153,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
         say(printable(f"  {machine(fault.peer)}: {names.in_text(fault.reason)}"))
     for peer in sorted(set(info.distrusted) - {fault.peer for fault in info.faults}):
         say(printable(f"  {machine(peer)}: distrusted, because a trusted PNode got another result"))
-    if source := Record.from_bytes(files.record).init:
+    if source := record.init:
         say(f"started with the weights of {shown_source(source, info.init_release)}")
     say("recipe")
     if "extensions" in recipe:
@@ -285,11 +284,9 @@ def validate(
 
     with open_client(network) as net:
         result = net.session(session).validate(top_k or 0)
-    if json:
-        print_json(asdict(result))
-        return
     figures = "".join(f"  {name} {value}" for name, value in scores(result).items())
-    say(f"step {result.step}: validation loss {result.loss:.4f}{figures}  ({evaluated_rows(result)})")
+    line = f"step {result.step}: validation loss {result.loss:.4f}{figures}  ({evaluated_rows(result)})"
+    print_result(json, asdict(result), line)
 
 
 def check_range(first: int, last: int | None) -> None:

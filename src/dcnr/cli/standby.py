@@ -7,6 +7,7 @@ import math
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -24,7 +25,7 @@ from dcnr.cli.parsing import read_invite
 from dcnr.cli.show.charter import print_changes, say_next
 from dcnr.cli.show.output import duration, printable, say, warn
 from dcnr.cli.show.standbys import advise_on_replaced
-from dcnr.errors import DCNRError, Refused, Unavailable, UnknownName, UsageError
+from dcnr.errors import AlreadyExists, DCNRError, NotFound, Refused, Unavailable, UnknownName, UsageError
 from dcnr.runtime.home.addresses import parse_listen
 from dcnr.runtime.process.state import joined_home, standby_home
 
@@ -224,11 +225,9 @@ def _await_store(folder: Path, address: str) -> None:
     from dcnr.protocol.messages import GetStatus, ListReleases
 
     while standby_address(folder):
-        try:
+        with suppress(DCNRError):
             if not _call(address, GetStatus()).is_standby and _call(address, ListReleases()):
                 return
-        except DCNRError:
-            pass
         threading.Event().wait(_POLL_S)
     raise Unavailable(
         "the standby has ended during its takeover: its output says why. Unless another standby has taken over, its next start continues"
@@ -243,12 +242,9 @@ def block(
     home: HomeOption = None,
 ) -> None:
     """Refuse a person's key at this machine's standby. It needs no store, and holds until the key is renewed or this machine takes over."""
-    from contextlib import suppress
-
     from dcnr.community.people.directory import Directory, key_sha256
     from dcnr.community.people.labels import text_of
     from dcnr.community.people.log import text_key
-    from dcnr.errors import AlreadyExists, NotFound
     from dcnr.protocol.session.standby import BLOCKED
     from dcnr.runtime.store.folder import FolderStore
     from dcnr.runtime.store.replication.markers import BEGUN, SOURCE

@@ -54,9 +54,8 @@ def advice(report: gpu.GpuReport) -> str:
     if report.reason_code == "no_gpu":
         check = "" if report.device == "auto" else "check --device; "
         return check + build_advice(find_card())
-    if (
-        "no kernel image" in failure or "ARCH_MISMATCH" in failure
-    ):  # Errors of CUDA and cuBLAS in a build for other GPUs.
+    # Errors of CUDA and cuBLAS in a build for other GPUs.
+    if "no kernel image" in failure or "ARCH_MISMATCH" in failure:
         return build_advice(find_card(report.name))
     if "out of memory" in failure:
         return "raise --gpu-memory, or end other programs that use the GPU. It is tried again in the next session"

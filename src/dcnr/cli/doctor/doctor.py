@@ -133,8 +133,7 @@ def check_disk() -> Check:
     while not folder.exists():
         folder = folder.parent
     free = shutil.disk_usage(folder).free
-    few = free < 2 << 30
-    fix = "free some space, or give another folder with --home" if few else ""
+    fix = "free some space, or give another folder with --home" if free < 2 << 30 else ""
     if not os.access(folder, os.W_OK):
         fix = f"give another folder with --home, because {folder} cannot be written"
     return Check(name="disk", found=f"{size(free)} free at {folder}", fix=fix)
@@ -234,12 +233,10 @@ def check_clock(theirs: float, before: float, after: float) -> Check:
 
 def _homes(given: Path | None) -> list[Path]:
     """Returns the ``given`` home folder of a PNode or those within it, or else the default ones and those of the running `dcnr up`."""
-    homes = [state_folder() / "joined", state_folder() / "pnode"]
-    return (
-        [given, *sorted(given.glob("pnode-*"))]
-        if given
-        else [*homes, *(home for note in running_networks() for home in sorted(note.home.glob("pnode-*")))]
-    )
+    if given:
+        return [given, *sorted(given.glob("pnode-*"))]
+    of_networks = (home for note in running_networks() for home in sorted(note.home.glob("pnode-*")))
+    return [state_folder() / "joined", state_folder() / "pnode", *of_networks]
 
 
 def check_gpu(home: Path | None = None) -> Iterator[Check]:
@@ -273,15 +270,10 @@ def check_gpu_serving() -> Iterator[Check]:
     if not name:
         return
     if has_llama_cpp():
-        yield Check(
-            name="gpu serving", found=f"{name}, and llama.cpp: --gpu serves on it, and `dcnr doctor --device` tests it"
-        )
+        state, fix = "and llama.cpp: --gpu serves on it, and `dcnr doctor --device` tests it", ""
     else:
-        yield Check(
-            name="gpu serving",
-            found=f"{name}, on which --gpu could serve, but llama.cpp's library is missing",
-            fix=install_advice(),
-        )
+        state, fix = "on which --gpu could serve, but llama.cpp's library is missing", install_advice()
+    yield Check(name="gpu serving", found=f"{name}, {state}", fix=fix)
 
 
 def check_reachability(given: Path | None = None) -> Iterator[Check]:

@@ -22,9 +22,8 @@ def present_gpu() -> str:
     if card := find_card():
         return card.name
     if sys.platform == "win32":  # Graphics drivers install this library.
-        return (
-            "a GPU with Vulkan" if Path(os.environ.get("SYSTEMROOT", ""), "System32", "vulkan-1.dll").exists() else ""
-        )
+        library = Path(os.environ.get("SYSTEMROOT", ""), "System32", "vulkan-1.dll")
+        return "a GPU with Vulkan" if library.exists() else ""
     vendors = set()
     for file in _RENDERERS.glob("renderD*/device/vendor"):
         with suppress(OSError):

@@ -72,7 +72,7 @@ def parse_community_name(text: str) -> str:
     name = " ".join(text.split())
     if not name:
         raise UsageError("expected a name, such as Chess club")
-    if not (name.isprintable() and 0 < len(name) <= NAME_CHARACTERS and len(name.encode()) <= NAME_BYTES):
+    if not (name.isprintable() and len(name) <= NAME_CHARACTERS and len(name.encode()) <= NAME_BYTES):
         raise UsageError(
             f"expected 1 to {NAME_CHARACTERS} printable characters, with up to {NAME_BYTES} bytes in UTF-8"
         )

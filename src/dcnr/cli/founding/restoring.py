@@ -210,10 +210,8 @@ def print_advice(record: Record, url: str, api_keys: Path) -> None:
         say(f"`dcnr charter sign {name}` at home, and `dcnr charter publish {name}` here.")
         say("If there was a takeover or restore after this backup, that ends this server. Then a governor runs")
         say("`dcnr backup FILE --takeover` at home, and you restore again with its files, on an empty server.")
-    replaced: set[str] = set()
-    for earlier in charters.versions:
-        if earlier.id in charters.current.previous:
-            replaced.update(earlier.charter.orchestrators)
+    previous = (earlier.charter for earlier in charters.versions if earlier.id in charters.current.previous)
+    replaced = {key for charter in previous for key in charter.orchestrators}
     advise_on_replaced(sorted(replaced - {*charters.current.orchestrators}))
     if own_key() in charters.current.keys:
         warn(f"warning: {client_key()} is a governor's key. On a server, delete it once you have a copy elsewhere")

@@ -154,11 +154,8 @@ def _placements(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
     """Placements of a session, oldest first, from the orchestrator's events, or from the log if these lack the current one,
     because the orchestrator has restarted or another one placed the session."""
     placements = [data for record, data in _events(net, "placed") if record.session == info.session]
-    return (
-        placements
-        if placements and placements[-1]["vnodes"] == {p.vnode: p.peer for p in info.placement}
-        else _logged_placements(net, info)
-    )
+    current = {spot.vnode: spot.peer for spot in info.placement}
+    return placements if placements and placements[-1]["vnodes"] == current else _logged_placements(net, info)
 
 
 def _logged_placements(net: Client, info: SessionInfo) -> list[dict[str, Any]]:

@@ -10,6 +10,8 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+import psutil
+
 from dcnr.base.platform import files, processes
 from dcnr.cli.connection import START_MOST_S, running_networks
 from dcnr.cli.service.definition import STOP_S, Service, installed, load, program
@@ -145,8 +147,6 @@ def _start(service: Service) -> None:
 
 def _is_ready(service: Service, pid: int, waited_s: float) -> bool:
     """Whether the process ``pid`` or a descendant has its home, no longer needs an invite, listens for requests, and has its certificate."""
-    import psutil
-
     from dcnr.community.membership.community import COMMUNITY
     from dcnr.gateway.https.self_check import gateway_probe
     from dcnr.runtime.process.joining import is_member
@@ -173,8 +173,6 @@ def _is_ready(service: Service, pid: int, waited_s: float) -> bool:
 
 def _is_or_descends_from(pid: int, ancestor: int) -> bool:
     """Whether a running process is ``ancestor`` or its descendant. Listing the descendants would read all processes of the machine."""
-    import psutil
-
     with suppress(psutil.Error):
         process = psutil.Process(pid)
         return ancestor in {relative.pid for relative in (process, *process.parents())}

@@ -147,13 +147,7 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
         (
             (
                 names.of(PeerId(one["pnode"][:16])),
-                f"{one['threads']}"
-                + (
-                    f" of {one['threads_offered']}, for lack of memory"
-                    if one["threads"] < one["threads_offered"]
-                    else ""
-                )
-                + (" and its GPU" if one["gpu"] else ""),
+                _threads(one),
                 one["microbatches"],
                 size(one["memory_bytes"]),
                 size(one["free_bytes"]),
@@ -161,6 +155,12 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
             for one in pnodes
         ),
     )
+
+
+def _threads(pnode: Mapping[str, Any]) -> str:
+    used, offered = pnode["threads"], pnode["threads_offered"]
+    text = f"{used} of {offered}, for lack of memory" if used < offered else str(used)
+    return f"{text} and its GPU" if pnode["gpu"] else text
 
 
 def _step_time(seconds: float) -> str:

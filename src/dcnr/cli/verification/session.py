@@ -166,19 +166,16 @@ def _child(address: str, recorded: RecordedSteps) -> Iterable[Any]:
         for step, objects in {recorded.base_step: recorded.base_objects, **recorded.objects}.items():
             for vnode, data in objects.items():
                 (folder / state_file(step, vnode)).write_bytes(data)
-        (folder / "request.json").write_bytes(
-            json.dumps(
-                {
-                    "address": address,
-                    "session": recorded.session,
-                    "threads": recorded.threads,
-                    "numeric_class": recorded.numeric_class,
-                    "base_step": recorded.base_step,
-                    "base_vnodes": list(recorded.base_objects),
-                    "commits": sorted(recorded.states),
-                }
-            ).encode()
-        )
+        request = {
+            "address": address,
+            "session": recorded.session,
+            "threads": recorded.threads,
+            "numeric_class": recorded.numeric_class,
+            "base_step": recorded.base_step,
+            "base_vnodes": list(recorded.base_objects),
+            "commits": sorted(recorded.states),
+        }
+        (folder / "request.json").write_bytes(json.dumps(request).encode())
         own = ""
         # If no connected PNode has the class, it may be the portable one all the same.
         for portable in dict.fromkeys((recorded.portable, True)):

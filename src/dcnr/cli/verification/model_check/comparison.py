@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from pydoc_data.topics import topics
@@ -16,6 +16,7 @@ from torch import Tensor
 
 from dcnr.base.installation import pip_command
 from dcnr.cli.verification.model_check import in_dcnr, in_transformers
+from dcnr.client.ports import Progress
 from dcnr.compute.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.compute.datasets.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.compute.formats.importing import Folder
@@ -25,7 +26,6 @@ from dcnr.compute.inference.special_tokens import named_tokens
 from dcnr.errors import Unavailable
 from dcnr.model.analysis import analyse
 
-Progress = Callable[[str, int, int], None]
 _COMPARED = 256
 """Number of evenly spaced positions whose hidden states and logits are kept."""
 _TOLERANCES = {"float32": (1e-3, 0.9), "int8": (0.25, 0.5)}
