@@ -18,7 +18,8 @@ from dcnr.model.recipe.dataset import Column, Manifest, Shard, Split, kept_name,
 def planned(manifest: Manifest, needed: Mapping[str, Column], name: str) -> Manifest:
     """Returns the manifest for a dataset's copy with the ``needed`` dtypes, still with the old shards. Class numbers also stay as ints."""
     labelled = {entry.column for entry in manifest.classes}
-    real = [column for column in manifest.stored if column.name in labelled - _integer_columns(needed, manifest)]
+    integers = {column.name for column in manifest.stored if needed.get(column.name, column).dtype == "int64"}
+    real = [column for column in manifest.stored if column.name in labelled - integers]
     kept = {column.name: kept_name(column.name, column.name) for column in real}
     places = [*range(len(manifest.stored)), *map(manifest.stored.index, real)]
 
@@ -35,14 +36,9 @@ def planned(manifest: Manifest, needed: Mapping[str, Column], name: str) -> Mani
         ),
         train=split(manifest.train),
         validation=split(manifest.validation),
-        ignored=tuple(entry for entry in manifest.ignored if entry.column in _integer_columns(needed, manifest)),
+        ignored=tuple(entry for entry in manifest.ignored if entry.column in integers),
         classes=tuple(sorted(classes, key=lambda entry: entry.column)),
     )
-
-
-def _integer_columns(needed: Mapping[str, Column], manifest: Manifest) -> set[str]:
-    """Returns the names of the columns that are int64 in the dataset's converted copy."""
-    return {column.name for column in manifest.stored if needed.get(column.name, column).dtype == "int64"}
 
 
 async def existing(data: DataCalls, plan: Manifest) -> DatasetId | None:

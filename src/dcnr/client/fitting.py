@@ -94,7 +94,7 @@ class DataFitter:
             context_of(analysed, manifest, self.recipe(choice, manifest))
             if manifest.tokenizer is None:
                 await asyncio.to_thread(check_values, analysed, choice.columns, manifest, prepared.objects)
-        choice = self._checked(choice, manifest)
+        choice = numbering.checked(self.learned, self.written, choice, manifest)
         return await upload(self.client.data, prepared, options.on_progress), choice
 
     async def stored(self, source: str) -> tuple[DatasetId, Choice]:
@@ -116,7 +116,8 @@ class DataFitter:
         mapping = {name: given if isinstance(given, str) else ",".join(given) for name, given in columns.items()}
         manifest = Manifest.from_bytes(data)
         copied = manifest.tokenizer is None and manifest.origin is None
-        choice = self._checked(columns_for(self.written, manifest, mapping, convertible=copied), manifest)
+        choice = columns_for(self.written, manifest, mapping, convertible=copied)
+        choice = numbering.checked(self.learned, self.written, choice, manifest)
         dtypes = {column.name: column.dtype for column in manifest.stored}
         needs = conversions(analyse(self.written), manifest.stored, choice.columns) if copied else {}
         # Ignored targets are only counted when integer columns are added, so none may become one here.
@@ -145,9 +146,6 @@ class DataFitter:
     def size(self, manifest: Manifest) -> DataSize:
         context = (self.options.context or declared_length(self.written)) if manifest.kind == "text" else 0
         return DataSize.of(manifest, context)
-
-    def _checked(self, choice: Choice, manifest: Manifest) -> Choice:
-        return numbering.checked(self.learned, self.written, choice, manifest)
 
 
 def as_names(given: str | Sequence[str]) -> tuple[str, ...]:

@@ -11,6 +11,7 @@ from typing import Any
 
 from dcnr.client.documents import DocumentRequests
 from dcnr.client.ports import Progress
+from dcnr.client.requests import unknown_weights
 from dcnr.community.membership.invite import SECRET_CHARACTERS
 from dcnr.community.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
 from dcnr.community.people.erasure import Plan
@@ -185,9 +186,7 @@ class PeopleRequests(DocumentRequests):
             try:
                 session, step = await self._checkpoint(candidate)
             except UnknownName:
-                raise UnknownName(
-                    f"there is no release or session {candidate!r}: `dcnr model list` and `dcnr session list` show all"
-                ) from None
+                raise unknown_weights(candidate) from None
             source = {"session": session, "step": step}.items()
             release = next((one for one in await self.releases() if source <= one.release.origin.items()), None)
             if release is None:

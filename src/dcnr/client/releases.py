@@ -13,7 +13,7 @@ from typing import Any
 
 from dcnr.base.platform.durable import Content
 from dcnr.client.ports import LazyWeights, Pretrained, PretrainedAdapter, Progress
-from dcnr.client.requests import Requests, info_of
+from dcnr.client.requests import Requests, info_of, unknown_weights
 from dcnr.client.run import AsyncRun
 from dcnr.client.weights import AsyncWeights
 from dcnr.community.people.provenance import describe_unchecked
@@ -210,9 +210,7 @@ class ReleaseRequests(Requests):
             try:
                 await self._find_session(checkpoint_named(source)[0])
             except UnknownName:
-                raise UnknownName(
-                    f"there is no release or session {source!r}: `dcnr model list` and `dcnr session list` show all"
-                ) from error
+                raise unknown_weights(source) from error
         raise UsageError(f"name is missing: {source!r} is a session, so choose a name for its release", argument="name")
 
     async def _find_session(self, name: str) -> m.SessionInfo:

@@ -146,14 +146,9 @@ class ReplicaChooser:
 
     def _ready(self, allowed: Sequence[m.Replica], completion: Completion, least_room: int) -> list[m.Replica]:
         """The replicas that can continue a completion now. Raises :class:`NotInThisVersion` if all lack a feature that it needs."""
-        ready = []
-        for replica in allowed:
-            has_room = completion.room(replica) >= least_room
-            if replica.state == "ready" and has_room and not self._replicas.excludes(replica):
-                ready.append(replica)
-        if completion.request.constraint:
-            ready = _with_constraints(ready)
-        return ready
+        with_room = (replica for replica in allowed if completion.room(replica) >= least_room)
+        ready = [replica for replica in with_room if replica.state == "ready" and not self._replicas.excludes(replica)]
+        return _with_constraints(ready) if completion.request.constraint else ready
 
     def _best(self, available: list[m.Replica], completion: Completion, now: float) -> m.Replica:
         """Routes a request among the replicas that continue it with the same tokens and have room for a long response, if there are such."""

@@ -10,6 +10,7 @@ import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from itertools import batched
 from typing import IO, Any, Self
 
 from dcnr.base.limits import LIMITS, Limits
@@ -170,9 +171,8 @@ class Requests:
     async def accept_set_aside(self, numbers: Sequence[int], discard: bool = False) -> list[m.SetAsideDecision]:
         """Applies or discards decisions of :meth:`set_aside`. Returns those that cannot be applied, with their obstacles."""
         failed: list[m.SetAsideDecision] = []
-        for start in range(0, len(numbers), _ACCEPTED_AT_ONCE):
-            request = m.AcceptSetAside(numbers=tuple(numbers[start : start + _ACCEPTED_AT_ONCE]), discard=discard)
-            failed += (await self.expect(request, m.SetAsideList)).decisions
+        for batch in batched(numbers, _ACCEPTED_AT_ONCE, strict=False):
+            failed += (await self.expect(m.AcceptSetAside(numbers=batch, discard=discard), m.SetAsideList)).decisions
         return failed
 
     async def memory_fit(self, *, model: str = "", session: str = "") -> m.Fit:
@@ -510,6 +510,10 @@ def info_of(entry: m.ReleaseEntry) -> ReleaseInfo:
         model_name=entry.model_name,
         unchecked=entry.unchecked,
     )
+
+
+def unknown_weights(name: str) -> UnknownName:
+    return UnknownName(f"there is no release or session {name!r}: `dcnr model list` and `dcnr session list` show all")
 
 
 def check_prompt(prompt: str) -> None:

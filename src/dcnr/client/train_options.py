@@ -8,9 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from dcnr.model.recipe.hyperparameters import (
-    Hyperparameters,
-)
+from dcnr.model.recipe.hyperparameters import Hyperparameters
 from dcnr.model.recipe.options import DATA, MODEL, option, options_of
 
 if TYPE_CHECKING:

@@ -121,8 +121,5 @@ def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, st
         return "waiting", "Waits", f"It is {info.idle}."
     if not any(run.ongoing for run in runs.values()):
         return "waiting", "Waits", "Nothing is trained at the moment."
-    return (
-        "waiting",
-        "Waits",
-        reasons or "The sessions have enough machines, or need one with more memory or of another type.",
-    )
+    needless = "The sessions have enough machines, or need one with more memory or of another type."
+    return "waiting", "Waits", reasons or needless

@@ -147,9 +147,8 @@ class DashboardState:
 
 def _sessions_of(info: m.NodeInfo) -> set[str]:
     """The sessions for which a PNode hosts VNodes or computes microbatches."""
-    return {entry.partition("/")[0] for entry in info.vnodes} | {
-        one.session for one in info.contributions if one.computes
-    }
+    hosted = {entry.partition("/")[0] for entry in info.vnodes}
+    return hosted | {part.session for part in info.contributions if part.computes}
 
 
 def _release(info: ReleaseInfo) -> dict[str, Any]:

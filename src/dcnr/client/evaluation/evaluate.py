@@ -16,7 +16,7 @@ from dcnr.client.evaluation.samples import generate_samples
 from dcnr.client.evaluation.scoring import score, wait_for_replicas
 from dcnr.client.inference import Answers
 from dcnr.client.ports import ChatSplits, Toolkit
-from dcnr.client.requests import Requests
+from dcnr.client.requests import Requests, unknown_weights
 from dcnr.client.run import AsyncRun
 from dcnr.compute.inference.chat.output import reasoning_markers
 from dcnr.compute.inference.detokenizer import decoded
@@ -99,9 +99,7 @@ async def _find(client: Requests, name: str) -> _Target:
         try:
             info = await client.newest_commit(session)
         except UnknownName:
-            raise UnknownName(
-                f"there is no release or session {session!r}: `dcnr model list` and `dcnr session list` show all"
-            ) from None
+            raise unknown_weights(session) from None
         if step is not None and step not in (kept := await _checkpoints(client, info.session)):
             raise NotFound(f"session {session} has no checkpoint of step {step}, only of {', '.join(map(str, kept))}")
         model = replace(await numbering.learned(client, info.session), name=session)

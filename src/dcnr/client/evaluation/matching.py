@@ -15,10 +15,8 @@ from dcnr.documents.language.words import any_of, load
 
 
 def _numbered(meanings: str) -> dict[str, int]:
-    numbers: dict[str, int] = {}
-    for number, spellings in enumerate(meanings.split(",")):
-        numbers |= dict.fromkeys(fold_for_search(spellings).split(), number)
-    return numbers
+    groups = enumerate(meanings.split(","))
+    return {word: number for number, spellings in groups for word in fold_for_search(spellings).split()}
 
 
 _WORDS = load("evaluation")
