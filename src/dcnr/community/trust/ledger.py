@@ -116,10 +116,13 @@ class LedgerEntry:
     ledger: Mapping[str, Any] | None = None
 
     def to_bytes(self) -> bytes:
-        value = field_values(self) | {"works": [work.to_json() for work in self.works]}
-        if self.ledger is None:
-            del value["ledger"]
-        return json_bytes(value)
+        value = {
+            "community": self.community,
+            "number": self.number,
+            "unix_s": self.unix_s,
+            "works": [work.to_json() for work in self.works],
+        }
+        return json_bytes(value if self.ledger is None else value | {"ledger": dict(self.ledger)})
 
     @staticmethod
     def from_bytes(data: bytes) -> LedgerEntry:
