@@ -69,7 +69,7 @@ def check_numbers(learned: Learned, definition: Definition, columns: Pairs, mani
     before = list(_reads(learned.definition, learned.columns))
     places = {read.place: read.column for read in before}
     names = {read.name: read.column for read in before}
-    remarks: dict[str, None] = {}
+    remarks: list[str] = []
     for read in _reads(definition, columns):
         # Match by name too, because a new VNode without parameters may have changed the place at which the column enters.
         column = places.get(read.place) or names.get(read.name)
@@ -85,17 +85,17 @@ def check_numbers(learned: Learned, definition: Definition, columns: Pairs, mani
             else:
                 unknown = _unknown(part, now.get(part), then.get(part))
             if unknown:
-                remarks[
+                remarks.append(
                     f"{what}: it is not known whether its classes have the numbers that {learned} has learned, "
                     f"because {unknown}"
-                ] = None
+                )
             elif changed := _changed(now.get(part), then.get(part)):
                 remedy = _remedy(learned, part or read.column, part or column or "", now.get(part), then.get(part))
                 raise InvalidData(
                     f"{what} of dataset {manifest.name!r} has other class numbers than {learned} has learned: "
                     f"{changed}. {remedy}"
                 )
-    return list(remarks)
+    return list(dict.fromkeys(remarks))
 
 
 def check_template(learned: Learned | None, manifest: Manifest) -> list[str]:

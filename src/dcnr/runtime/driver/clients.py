@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 
@@ -30,13 +31,13 @@ class PendingCalls:
     def __init__(self, limits: Limits, post: Callable[[Event], None]) -> None:
         self._limits = limits
         self._post = post
-        self._last_request = 0
+        self._ids = itertools.count(1)
         self._calls: dict[int, asyncio.Future[Message]] = {}
         self._streams: dict[int, _ClientStream] = {}
 
     async def call(self, message: Message, *, local: bool = False) -> Message:
         """Pass a call to the state machine and wait for its ``Respond``, for at most ``request_timeout_s``."""
-        id = self._next_request()
+        id = next(self._ids)
         future: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
         self._calls[id] = future
         self._post(Request(id=id, message=message, local=local))
@@ -51,7 +52,7 @@ class PendingCalls:
 
     async def stream(self, message: Message) -> AsyncIterator[Message]:
         """Pass a streaming call to the state machine. It ends after the last ``Respond``, or with a refusal if the client is too slow."""
-        id = self._next_request()
+        id = next(self._ids)
         stream = _ClientStream(asyncio.Queue(self._limits.client_queue + 1))  # + 1 for the final message.
         self._streams[id] = stream
         self._post(Request(id=id, message=message))
@@ -64,10 +65,6 @@ class PendingCalls:
             del self._streams[id]
             if not ended or stream.overrun:
                 self._post(RequestGone(id=id))
-
-    def _next_request(self) -> int:
-        self._last_request += 1
-        return self._last_request
 
     def respond(self, id: int, message: Message, last: bool) -> None:
         future = self._calls.get(id)

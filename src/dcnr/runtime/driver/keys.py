@@ -64,9 +64,7 @@ def open_api_keys(path: Path) -> tuple[tuple[str, ...], bool]:
     and whether it was created. Raises :class:`Unavailable` if it has no key, ``OSError``."""
     made = not path.exists()
     files.make_private_folder(path.parent)
-    text = decoded(_read_private(path, lambda: f"{_API_KEY}{secrets.token_urlsafe(32)}\n".encode()), errors="replace")[
-        0
-    ]
+    text = _read_text(path, lambda: f"{_API_KEY}{secrets.token_urlsafe(32)}\n")
     keys = tuple(key for line in text.splitlines() if (key := line.strip()) and not key.startswith("#"))
     if not keys:
         raise Unavailable(f"{path} has no API key: write one into it, or delete the file to get a new one")
@@ -107,21 +105,15 @@ def open_certificate(path: Path) -> Certificate:
     except ValueError as error:
         raise Unavailable(f"{path} is damaged ({error}): delete it, and a new certificate is made") from error
     begin = data.index(b"-----BEGIN CERTIFICATE")
-    return Certificate(chain=data[begin:], private=data[:begin], sha256=fingerprint(der))
-
-
-def fingerprint(der: bytes) -> Sha256:
-    return sha256_of(der)
+    return Certificate(chain=data[begin:], private=data[:begin], sha256=sha256_of(der))
 
 
 def open_secret(path: Path) -> str:
     """Reads the shared secret of a group of machines from a file, which is created if missing. Raises :class:`Unavailable`, ``OSError``."""
-    secret = decoded(
-        _read_private(path, lambda: secrets.token_hex(GROUP_SECRET_DIGITS // 2).encode()), errors="replace"
-    )[0]
-    if len(secret.strip()) != GROUP_SECRET_DIGITS:
+    secret = _read_text(path, lambda: secrets.token_hex(GROUP_SECRET_DIGITS // 2)).strip()
+    if len(secret) != GROUP_SECRET_DIGITS:
         raise Unavailable(f"{path} is damaged: delete it, and the group gets a new secret")
-    return secret.strip()
+    return secret
 
 
 def group_certificate(secret: str) -> tuple[bytes, Certificate]:
@@ -135,7 +127,7 @@ def group_certificate(secret: str) -> tuple[bytes, Certificate]:
     return authority.sign(root, hashes.SHA256()).public_bytes(serialization.Encoding.PEM), Certificate(
         chain=signed.public_bytes(serialization.Encoding.PEM),
         private=_private(own),
-        sha256=fingerprint(signed.public_bytes(serialization.Encoding.DER)),
+        sha256=sha256_of(signed.public_bytes(serialization.Encoding.DER)),
     )
 
 
@@ -163,6 +155,10 @@ def _private(key: ec.EllipticCurvePrivateKey) -> bytes:
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
+
+
+def _read_text(path: Path, make: Callable[[], str]) -> str:
+    return decoded(_read_private(path, lambda: make().encode()), errors="replace")[0]
 
 
 def _read_private(path: Path, make: Callable[[], bytes]) -> bytes:

@@ -377,8 +377,7 @@ def _object(folder: Path, sha256: str) -> Path:
 def _write(path: Path, data: Content) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     with replacing(path, same=True) as file:
-        for piece in pieces(data):
-            file.write(piece)
+        file.writelines(pieces(data))
 
 
 def _discard(folder: Path, keep: frozenset[Sha256]) -> None:

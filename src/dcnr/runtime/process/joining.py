@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from dcnr.base.limits import LIMITS
@@ -125,7 +125,7 @@ async def found_or_find(store: Store, folder: HomeFolder, founder: Path, charter
 
     Raises :class:`UsageError` if the charter does not name this orchestrator, and the errors of :meth:`Charters.offer`.
     """
-    envelopes = await _read(store)
+    envelopes = await objects.read_numbered(store, charter_key)
     if not envelopes:
         first = charters or (_private_charter(folder, founder),)
         _check_named(_community_of(first), folder)  # What is in the store stays there.
@@ -134,7 +134,7 @@ async def found_or_find(store: Store, folder: HomeFolder, founder: Path, charter
                 await store.create(charter_key(number), envelope)
             except AlreadyExists:
                 break  # Another orchestrator founds one at the same moment.
-        envelopes = await _read(store)
+        envelopes = await objects.read_numbered(store, charter_key)
         if charters and (len(charters) > 1 or folder.load(REMEMBERED) is not None):
             logger.info("restored a community from its charter: machines that had joined come back by themselves")
         else:
@@ -150,7 +150,7 @@ async def found_or_find(store: Store, folder: HomeFolder, founder: Path, charter
         with contextlib.suppress(AlreadyExists):
             for number, envelope in enumerate(newer, len(envelopes) + 1):
                 await store.create(charter_key(number), envelope)
-        community = _community_of(await _read(store))
+        community = await stored_community(store)
     _check_named(community, folder)
     await read_exclusions(store, community)
     return community
@@ -158,13 +158,13 @@ async def found_or_find(store: Store, folder: HomeFolder, founder: Path, charter
 
 async def read_exclusions(store: Store, community: Community) -> None:
     """Applies the store's exclusions before a server starts, so that excluded peers get no connection at all."""
-    for decision in await _read(store, decision_key):
+    for decision in await objects.read_numbered(store, decision_key):
         community.decide(decision)
 
 
 async def stored_community(store: Store) -> Community:
     """Returns the community of a store that has a charter."""
-    return _community_of(await _read(store))
+    return _community_of(await objects.read_numbered(store, charter_key))
 
 
 async def has_charter(store: Store) -> bool:
@@ -193,14 +193,6 @@ def _check_named(community: Community, folder: HomeFolder) -> None:
             f"`dcnr charter propose --add-orchestrator {key}`. If no orchestrator runs, they add it to a charter file, "
             "which this one gets with --charter. For a new community, `dcnr charter new --orchestrator KEY` takes the same key"
         )
-
-
-async def _read(store: Store, key: Callable[[int], str] = charter_key) -> list[bytes]:
-    entries: list[bytes] = []
-    with contextlib.suppress(NotFound):
-        while True:
-            entries.append(await store.get(key(len(entries) + 1)))
-    return entries
 
 
 def _private_charter(folder: HomeFolder, founder: Path) -> bytes:

@@ -336,14 +336,10 @@ class FolderStore:
 
     def _remove_strays(self) -> None:
         for stray in self._temporary.iterdir():
-            try:
-                with open_file(stray, "r+b") as file:
-                    if lock(file.fileno(), stray):  # Without locks, nobody knows whether it is in use.
-                        remove(stray)
-            except (FileNotFoundError, BlockingIOError):
-                continue  # Its writer is running or has just finished.
-            except PermissionError:
-                continue  # It belongs to another user.
+            # Its writer has just finished, is running, or is another user.
+            with suppress(FileNotFoundError, BlockingIOError, PermissionError), open_file(stray, "r+b") as file:
+                if lock(file.fileno(), stray):  # Without locks, nobody knows whether it is in use.
+                    remove(stray)
 
     def _make_folder(self, folder: Path) -> None:
         """Create ``folder`` with its parents, and fsync each entry in its parent, once per process: an existing folder may have been

@@ -36,6 +36,7 @@ from dcnr.base.limits import Limits
 from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError, StoreUnavailable
 from dcnr.ids import Sha256, sha256_of
 from dcnr.runtime.store.names import checked, full, without_conditional_writes
+from dcnr.runtime.store.replication import objects
 from dcnr.runtime.store.s3_errors import S3Failure
 
 PART_BYTES = 5 << 20
@@ -132,9 +133,11 @@ class S3Store:
                 # With a conflict, another write of this name is in progress, and its outcome decides about this one.
                 exists = isinstance(error, AlreadyExistsError) and not failure.conflict
                 if failure.throttled and waited_s >= _KEY_INTERVAL_S:
-                    exists = await self._exists(key)  # Otherwise racing writers would be refused one per second.
+                    exists = await objects.exists(
+                        self, key
+                    )  # Otherwise racing writers would be refused one per second.
                 if exists:
-                    if unknown and await self._has_bytes(key, data):
+                    if unknown and await objects.read(self, key) == data:
                         return
                     raise AlreadyExists(f"{key} exists in {self.url}") from error
                 if failure.unsupported:
@@ -144,17 +147,6 @@ class S3Store:
                 unknown = unknown or not (failure.unsent or failure.conflict)
             await asyncio.sleep(random.uniform(0.0, pause_s))
             pause_s = min(2 * pause_s, _PAUSE_MOST_S)
-
-    async def _exists(self, key: str) -> bool:
-        with suppress(NotFound):
-            await self.size(key)
-            return True
-        return False
-
-    async def _has_bytes(self, key: str, data: bytes) -> bool:
-        with suppress(NotFound):
-            return await self.get(key) == data
-        return False
 
     async def create_from(self, key: str, chunks: AsyncIterator[bytes], sha256: Sha256) -> None:
         """Create an object from a stream, with at most three parts in memory. A multipart upload needs a key that contains the hash."""
@@ -173,7 +165,7 @@ class S3Store:
     async def _in_parts(self, key: str, upload: _MultipartUpload) -> None:
         if upload.sha256 not in key:
             raise StoreError(f"{key} must have its hash in its name: it is too large for one exclusive write")
-        if await self._exists(key):
+        if await objects.exists(self, key):
             raise AlreadyExists(f"{key} exists in {self.url}")
 
         def send() -> None:

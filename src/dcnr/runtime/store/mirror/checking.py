@@ -146,11 +146,11 @@ class _Walk:
 
     async def _session(self, id: SessionId, keys: set[str]) -> None:
         last = max((key for key in keys if key.startswith(log_prefix(id))), default="")
-        log, manifests = ReplayedLog(id), []
+        log = ReplayedLog(id)
         while (key := log.next_key) <= last or await exists(self._store, key):
             if (data := await self._entry(log)) is None:
                 return  # It is unknown which checkpoints are needed.
-            manifests.append(log.take(data))
+            log.take(data)
         if log.state.status == "deleted" or not (last or record_key(id) in keys):
             return
         data = await self._object(record_key(id))

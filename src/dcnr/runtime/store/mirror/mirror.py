@@ -201,13 +201,18 @@ class Mirror:
             copied_bytes=sum(lane.copied_bytes for lane in lanes),
         )
 
-    async def caught_up(self, part: str) -> MirrorState:
-        """Wait briefly until the mirror has the store's ``community``, ``people`` or ``work`` objects. Returns its status (then 0 s lag)."""
+    async def has(self, part: str) -> None:
+        """Waits until the mirror has a part of the store as it is now, whatever problems its lane meets."""
         lane, asked_at = self._lanes.get(part, self._work), asyncio.get_running_loop().time()
         lane.asked.set()
+        while lane.complete_at is None or lane.complete_at < asked_at:
+            await self._changed.wait()
+
+    async def caught_up(self, part: str) -> MirrorState:
+        """Wait briefly until the mirror has the store's ``community``, ``people`` or ``work`` objects. Returns its status (then 0 s lag)."""
+        lane = self._lanes.get(part, self._work)
         with suppress(TimeoutError):
             async with asyncio.timeout(self.limits.mirror_wait_s):
-                while lane.complete_at is None or lane.complete_at < asked_at:
-                    await self._changed.wait()
+                await self.has(part)
                 return MirrorState(url=self.url, behind_s=0.0, problem="", copied_bytes=lane.copied_bytes)
         return self.state((lane,))

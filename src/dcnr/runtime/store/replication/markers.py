@@ -21,7 +21,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.protocol.session.lineage import IDENTITY_KEY
 from dcnr.runtime.driver.ports import Store
 from dcnr.runtime.store.replication.layout import LASTING
-from dcnr.runtime.store.replication.objects import exists, first, listed, read
+from dcnr.runtime.store.replication.objects import exists, first, listed, read, read_numbered
 
 SOURCE = "lineage/source.json"
 COPIED = "lineage/copied"
@@ -58,10 +58,7 @@ async def stores_of(store: Store) -> tuple[str, ...]:
 
 
 async def _mirrors(store: Store) -> list[str]:
-    mirrors: list[str] = []
-    while (data := await read(store, _mirror_key(len(mirrors) + 1))) is not None:
-        mirrors.append(data.decode(errors="replace"))
-    return mirrors
+    return [url.decode(errors="replace") for url in await read_numbered(store, _mirror_key)]
 
 
 def closing_key(session: str) -> str:

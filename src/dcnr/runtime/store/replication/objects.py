@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import suppress
 
 from dcnr.errors import AlreadyExists, NotFound
@@ -18,6 +18,14 @@ async def read(store: Store, key: str) -> bytes | None:
         return await store.get(key)
     except NotFound:
         return None
+
+
+async def read_numbered(store: Store, key_of: Callable[[int], str]) -> list[bytes]:
+    """Returns the objects with the numbers 1, 2 and so on, up to the first missing one."""
+    entries: list[bytes] = []
+    while (data := await read(store, key_of(len(entries) + 1))) is not None:
+        entries.append(data)
+    return entries
 
 
 async def exists(store: Store, key: str) -> bool:

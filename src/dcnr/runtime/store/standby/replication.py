@@ -114,13 +114,6 @@ class Replication(Mirror):
             if lane.problem:
                 raise Unavailable(lane.problem)
 
-    async def has(self, part: str) -> None:
-        """Waits until the mirror has a part of the store as it is now, whatever problems its lane meets."""
-        lane, asked_at = self._lanes[part], asyncio.get_running_loop().time()
-        lane.asked.set()
-        while lane.complete_at is None or lane.complete_at < asked_at:
-            await self._changed.wait()
-
     def covered(self, part: str, since: float, until: float) -> None:
         """Notes that between two loop times, a part of the store has got nothing that the mirror lacks."""
         lane = self._lanes[part]

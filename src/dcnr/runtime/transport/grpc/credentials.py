@@ -25,9 +25,9 @@ from dcnr.community.membership.identity import TLS_NAME, PeerRecord, Signer
 from dcnr.community.membership.rate_limit import TokenBuckets
 from dcnr.community.trust.readers import TRUSTED
 from dcnr.errors import ProtocolError, Refused, Unreachable, WireError
-from dcnr.ids import PeerId, Sha256
+from dcnr.ids import PeerId, Sha256, sha256_of
 from dcnr.protocol.messages import Descriptor, Introduce, Introduced, Proof, Signed
-from dcnr.runtime.driver.keys import Certificate, fingerprint
+from dcnr.runtime.driver.keys import Certificate
 from dcnr.runtime.transport.grpc import proxy, transport
 from dcnr.runtime.transport.grpc.channel import Channel, Metadata
 from dcnr.runtime.transport.grpc.codec import from_proto, parse, to_proto
@@ -163,7 +163,7 @@ class Security:
             ) from error
         except (OSError, TimeoutError, EOFError) as error:
             raise Unreachable(f"{address} does not answer ({with_privacy_advice(_reason(error))})") from error
-        sha256, pem = fingerprint(der), ssl.DER_cert_to_PEM_cert(der).encode()
+        sha256, pem = sha256_of(der), ssl.DER_cert_to_PEM_cert(der).encode()
         channel = self._channel(target, transport.message_bytes(self._limits), pem, http_proxy)
         reply = await transport.call_once(
             channel, _INTRODUCE, to_proto(Introduce()), address, self._limits.dial_timeout_s
@@ -328,9 +328,8 @@ async def _certificate_at(target: str, http_proxy: str) -> bytes:
         der: bytes | None = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
     finally:
         writer.close()
-    with contextlib.suppress(
-        OSError
-    ):  # After an unfinished handshake, as with a frozen server, this would never return.
+    # After an unfinished handshake, as with a frozen server, this would never return.
+    with contextlib.suppress(OSError):
         await writer.wait_closed()
     if der is None:
         raise EOFError("the server has no certificate")

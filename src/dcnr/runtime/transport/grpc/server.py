@@ -290,29 +290,18 @@ async def _bound(
 
 def _add(server: Any, listen: str, address: str, port: int, credentials: Any = None) -> int:
     """Bind a server to an address, without encryption if there are no ``credentials``. Returns its port."""
-    if port:
-        _check_free(listen, address, port)
     where = join_address(address, port)
     try:
+        if port:
+            _bind(address, port)
         if credentials is not None:
             return int(server.add_secure_port(where, credentials))
         return int(server.add_insecure_port(where))
-    except RuntimeError as error:
-        raise _in_use(listen, address, port) from error
-
-
-def _check_free(listen: str, address: str, port: int) -> None:
-    try:
-        _bind(address, port)
     except PermissionError as error:
         raise UsageError(f"cannot listen on {listen}: {machine.PORT_DENIED}") from error
-    except OSError as error:
-        raise _in_use(listen, address, port) from error
-
-
-def _in_use(listen: str, address: str, port: int) -> AddressInUse:
-    where = "" if listen.startswith(address) else f" of {address}"
-    return AddressInUse(f"cannot listen on {listen}: another program uses port {port}{where}")
+    except (OSError, RuntimeError) as error:
+        other = "" if listen.startswith(address) else f" of {address}"
+        raise AddressInUse(f"cannot listen on {listen}: another program uses port {port}{other}") from error
 
 
 def _handler(service: ServiceDescriptor, methods: dict[str, Callable[..., Any]], admit: status.Admit) -> Any:
@@ -543,13 +532,10 @@ def _object_methods(
                     yield services_pb2.DataChunk(data=piece)
 
     receiver = UploadReceiver(data, limits, check, patient=uplink is not None)
-    methods: dict[str, Callable[..., Any]] = {
-        "SendObject": receiver.serve,
-        "GetObject": get_object,
-    }
-    if uplink is None:
-        return methods
-    return methods | {"ReadObject": partial(serve_read, data, limits, uplink, watch, check_reader=check_reader)}
+    methods: dict[str, Callable[..., Any]] = {"SendObject": receiver.serve, "GetObject": get_object}
+    if uplink is not None:
+        methods["ReadObject"] = partial(serve_read, data, limits, uplink, watch, check_reader=check_reader)
+    return methods
 
 
 def _new_pieces(limits: Limits) -> PieceSizer:
