@@ -178,7 +178,7 @@ async def test_a_tensor_that_claims_to_go_on_closes_its_link(offset: int) -> Non
         await a.linked(b)
         chunk = link_pb2.Chunk(frame=1, offset=offset, size=100, last=True)
         chunk.header.CopyFrom(links.to_proto(frame_of(noise(100))))
-        await a.hub._links[b.id]._stream.write(link_pb2.Frame(chunk=chunk).SerializeToString())
+        await a.hub._links[b.id].stream.write(link_pb2.Frame(chunk=chunk).SerializeToString())
         await a.events.count("down", 1)
         assert "had not come so far" in a.events.kinds("down")[0][2]
 
@@ -223,7 +223,7 @@ async def test_only_control_frames_come_in_pieces(inside: link_pb2.Frame) -> Non
     async with Peer("a") as a, Peer("b") as b:
         await a.linked(b)
         piece = link_pb2.Piece(last=True, data=inside.SerializeToString())
-        await a.hub._links[b.id]._stream.write(link_pb2.Frame(piece=piece).SerializeToString())
+        await a.hub._links[b.id].stream.write(link_pb2.Frame(piece=piece).SerializeToString())
         await a.events.count("down", 1)
         assert "malformed frame: a frame of kind" in a.events.kinds("down")[0][2]
 

@@ -47,14 +47,14 @@ async def test_messages_that_are_sent_together_cross_together() -> None:
         await a.linked(b)
         link = a.hub._links[b.id]
         written: list[bytes] = []
-        write = link._stream.write
+        write = link.stream.write
 
         async def counted(frame: bytes) -> None:
             if not link_pb2.Frame.FromString(frame).HasField("alive"):  # Their number depends on the time.
                 written.append(frame)
             await write(frame)
 
-        link._stream = SimpleNamespace(write=counted, read=link._stream.read)
+        link.stream = SimpleNamespace(write=counted, read=link.stream.read)
         for number in range(100):
             a.hub.send(b.id, beat(number))
         await b.events.count("received", 100)
@@ -76,7 +76,7 @@ async def test_only_a_few_control_frames_come_in_a_bundle(frames: list[link_pb2.
     async with Peer("a") as a, Peer("b") as b:
         await a.linked(b)
         bundle = link_pb2.Bundle(frames=[frame.SerializeToString() for frame in frames])
-        await a.hub._links[b.id]._stream.write(link_pb2.Frame(bundle=bundle).SerializeToString())
+        await a.hub._links[b.id].stream.write(link_pb2.Frame(bundle=bundle).SerializeToString())
         await a.events.count("down", 1)
         assert f"malformed frame: {reason}" in a.events.kinds("down")[0][2]
 
@@ -264,7 +264,7 @@ async def test_whatever_is_dialled_closed_and_broken_ups_and_downs_alternate(see
                     if link is not None:
                         me.events.told.append(("down", other.id, "closed here"))
                 case 3 if link is not None and link.dialled:
-                    link._stream.cancel()  # type: ignore[attr-defined]
+                    link.stream.cancel()  # type: ignore[attr-defined]
             for _ in range(random.choice([0, 1, 3, 10, 50])):
                 await asyncio.sleep(0)
         for me, other in ((a, b), (b, a)):
@@ -401,7 +401,7 @@ async def test_garbage_on_an_open_link_closes_that_link_with_a_reason() -> None:
     async with Peer("a") as a, Peer("b") as b, Peer("c") as c:
         await a.linked(b)
         await c.linked(b)
-        await a.hub._links[b.id]._stream.write(b"\xff\xff\xff")
+        await a.hub._links[b.id].stream.write(b"\xff\xff\xff")
         await a.events.count("down", 1)
         assert "malformed frame" in a.events.kinds("down")[0][2]
         c.hub.send(b.id, beat(1))
@@ -448,14 +448,14 @@ def test_a_port_that_is_taken_at_one_address_of_a_name_is_taken(taken: str, monk
 def test_a_free_port_that_another_program_takes_meanwhile_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     found = [(socket.AF_INET, 1, 6, "", (address, 0)) for address in ("127.0.0.1", second_loopback())]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_args, **_options: found)
-    check, taken = server_module._check_free, []
+    bind, taken = server_module._bind, []
 
-    def taken_first(listen: str, address: str, port: int) -> None:
-        if not taken:
+    def taken_first(address: str, port: int) -> None:
+        if port and not taken:
             taken.append(socket.create_server((address, port)))
-        check(listen, address, port)
+        bind(address, port)
 
-    monkeypatch.setattr(server_module, "_check_free", taken_first)
+    monkeypatch.setattr(server_module, "_bind", taken_first)
 
     async def work() -> None:
         hub = Peer("c").hub
@@ -565,7 +565,7 @@ async def test_a_connection_that_breaks_while_its_link_closes_leaves_no_tracebac
     async with Peer("a") as a, Peer("b") as b:
         await a.linked(b)
         b.hub._links[a.id]._take = lambda data: asyncio.sleep(0)  # So it does not end the call first.
-        a.hub._links[b.id]._stream.done_writing = done_writing
+        a.hub._links[b.id].stream.done_writing = done_writing
         (dialling,) = (task for task in a.hub._tasks if task.get_name().startswith("dial"))
         a.hub.close(b.id, "it is not needed")
         await asyncio.wait_for(dialling, DEADLINE_S)

@@ -15,6 +15,7 @@ import sys
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
+from dataclasses import dataclass
 
 import numpy as np
 
@@ -60,45 +61,37 @@ _WEIGHTS = re.compile(r"releases/weights/([0-9a-f]{64})\.safetensors")
 _DATASET_OBJECT = re.compile(r"datasets/shards/([0-9a-f]{64})\.(bin|json)")
 
 
+@dataclass(eq=False, repr=False)
 class DataService:
     """Serves datasets and state objects from a store, against tokens. Implements :class:`dcnr.runtime.driver.ports.DataService`.
 
     The objects ``datasets/added/<n>`` contain dataset ids in the order of their addition, so that a name resolves to the newest one.
     """
 
-    def __init__(
-        self,
-        store: Store,
-        secret: bytes,
-        clock: Callable[[], float],
-        limits: Limits = LIMITS,
-        unfinished: Callable[[str], Awaitable[Sequence[str]]] | None = None,
-        tables: Tables | None = None,
-        refused: Callable[[Event], None] = lambda event: None,
-        ask: AskMachine | None = None,
-    ) -> None:
-        """``secret`` and ``clock`` (monotonic seconds) must be those with which tokens are created.
+    store: Store
+    secret: bytes
+    clock: Callable[[], float]
+    """Monotonic seconds. It and ``secret`` must be those with which tokens are created."""
+    limits: Limits = LIMITS
+    unfinished: Callable[[str], Awaitable[Sequence[str]]] | None = None
+    """Returns the unfinished sessions that read a dataset; ``None`` = there are none."""
+    tables: Tables | None = None
+    """Reads remote tables; ``None`` = datasets with such tables are refused."""
+    refused: Callable[[Event], None] = lambda event: None
+    """Gets :class:`~dcnr.protocol.machine.ObjectRefused` for each bad upload."""
+    ask: AskMachine | None = None
+    """Passes a request to the orchestrator's state machine, which a community needs."""
 
-        ``unfinished`` returns the unfinished sessions that read a dataset; ``None`` = there are none. ``tables`` reads remote tables;
-        ``None`` = datasets with such tables are refused. ``refused`` gets :class:`~dcnr.protocol.machine.ObjectRefused` for each bad upload.
-        ``ask`` passes a request to the orchestrator's state machine, which a community needs.
-        """
+    def __post_init__(self) -> None:
         self._reading = asyncio.Semaphore(2)
         """Bounds the number of shards that are read concurrently for verification."""
         self._repairing = asyncio.Lock()
         """Lock under which an upload rechecks and deletes a damaged store object, so that it never deletes another upload's repair."""
-        self._store = store
-        self._secret = secret
-        self._clock = clock
-        self._limits = limits
-        self._unfinished = unfinished
-        self._refused = refused
-        self._ask = ask
         self._changing = asyncio.Lock()
         """Serializes adding and deleting datasets, so that no shard is deleted while a manifest that names it is checked."""
         self._manifests: OrderedDict[str, tuple[Manifest, float]] = OrderedDict()
         """The recently used manifests, each with the time at which it was read."""
-        self._rows = RowReader(store.get, tables, limits)
+        self._rows = RowReader(self.store.get, self.tables, self.limits)
         self._verified: OrderedDict[Sha256, _TokenMaxima] = OrderedDict()
         """Dataset shards whose hash was verified, with their highest token ids, so that registering a dataset need not read them again."""
 
@@ -108,17 +101,17 @@ class DataService:
         """Raises :class:`Refused` unless a caller may have an object now. Returns whether it is public."""
         if caller is None:
             return True
-        assert self._ask is not None, "the data service of a community needs its state machine"
+        assert self.ask is not None, "the data service of a community needs its state machine"
         if (piece := piece_in(key)) is not None:
             key = weights_key(piece.sha256)
         if not (match := _DATASET_OBJECT.fullmatch(key)):
-            return await check_read(self._ask, caller, key)
+            return await check_read(self.ask, caller, key)
         # A caller has mostly just read the manifest, which saves listing all datasets for each shard.
         if recent := _naming(match[1], {id: manifest for id, (manifest, _) in self._manifests.items()}):
             with suppress(Refused):
-                return await check_read(self._ask, caller, key, recent)
+                return await check_read(self.ask, caller, key, recent)
         manifests = {id: Manifest.from_bytes(data) for id, data in await self.list_datasets()}
-        return await check_read(self._ask, caller, key, _naming(match[1], manifests))
+        return await check_read(self.ask, caller, key, _naming(match[1], manifests))
 
     # --- rows ----------------------------------------------------------------------------------------------
 
@@ -131,7 +124,7 @@ class DataService:
         """
         if not ref.token:
             raise Refused("this machine only gets the examples of the sessions in which it takes part")
-        tokens.check(self._secret, ref.token, rows_key(ref.dataset), self._clock())
+        tokens.check(self.secret, ref.token, rows_key(ref.dataset), self.clock())
         return await self._rows.rows(await self._manifest(ref.dataset), ref)
 
     # --- objects -------------------------------------------------------------------------------------------
@@ -145,7 +138,7 @@ class DataService:
         if (piece := piece_in(key)) is not None:
             return piece.size_bytes, self._rest(weights_key(piece.sha256), piece.offset + start, piece.end)
         sha256 = self._allowed(key, token, "read")
-        return await self._store.size(key), self._rest(key, start) if start else self._chunks(key, sha256)
+        return await self.store.size(key), self._rest(key, start) if start else self._chunks(key, sha256)
 
     async def signed_object(self, key: str, token: str) -> tuple[int, str] | None:
         """Returns the size and a presigned URL of an object, with the same token as :meth:`get_object`. The reader must check the hash.
@@ -154,11 +147,11 @@ class DataService:
         the URL is that of its whole object.
         """
         if (piece := piece_in(key)) is not None:
-            url = await self._store.signed_get(weights_key(piece.sha256), self._limits.signed_ttl_s)
+            url = await self.store.signed_get(weights_key(piece.sha256), self.limits.signed_ttl_s)
             return None if url is None else (piece.size_bytes, url)
         self._allowed(key, token, "read")
-        url = await self._store.signed_get(key, self._limits.signed_ttl_s)
-        return None if url is None else (await self._store.size(key), url)
+        url = await self.store.signed_get(key, self.limits.signed_ttl_s)
+        return None if url is None else (await self.store.size(key), url)
 
     async def put_object(self, key: str, token: str, chunks: AsyncIterator[bytes]) -> None:
         """Store an object, idempotently. An existing damaged object is replaced.
@@ -166,14 +159,14 @@ class DataService:
         Raises :class:`CorruptObject` if the hash is not the one in ``key``, :class:`InvalidData` or :class:`WireError` for a wrong size.
         """
         sha256 = self._allowed(key, token, "write")
-        most = self._limits.shard_bytes if key.startswith("datasets/") else self._limits.object_bytes
+        most = self.limits.shard_bytes if key.startswith("datasets/") else self.limits.object_bytes
         try:
             async with aclosing(_at_most(most, key, chunks)) as taken:
                 await self._create_or_repair(key, sha256, taken)
         except (CorruptObject, InvalidData, WireError) as error:
             if match := _SESSION_OBJECT.fullmatch(key):
                 session, peer = SessionId(match[1]), tokens.writer(token)
-                self._refused(ObjectRefused(session=session, peer=peer, reason=str(error)))
+                self.refused(ObjectRefused(session=session, peer=peer, reason=str(error)))
             raise
 
     async def _create_or_repair(self, key: str, sha256: Sha256, chunks: AsyncIterator[bytes]) -> None:
@@ -191,7 +184,7 @@ class DataService:
                 except NotFound:
                     pass
                 except CorruptObject:
-                    await self._store.delete(key)
+                    await self.store.delete(key)
                 else:
                     return
         else:
@@ -200,7 +193,7 @@ class DataService:
         if key == shard_key(sha256):
             chunks = content.passing(chunks)
         try:
-            await self._store.create_from(key, chunks, sha256)
+            await self.store.create_from(key, chunks, sha256)
         except AlreadyExists:
             return  # Another upload has stored the same bytes, whose hash was checked too.
         self._remember(key, sha256, content)
@@ -233,23 +226,23 @@ class DataService:
 
     async def _rest(self, key: str, start: int, end: int = sys.maxsize) -> AsyncGenerator[bytes]:
         """Yields a store object's bytes from offset ``start`` to ``end`` in chunks, without verifying its hash."""
-        step = self._limits.object_chunk_bytes
-        while start < end and (chunk := await self._store.get(key, start, min(step, end - start))):
+        step = self.limits.object_chunk_bytes
+        while start < end and (chunk := await self.store.get(key, start, min(step, end - start))):
             yield chunk
             start += len(chunk)
 
     def _allowed(self, key: str, token: str, right: str) -> Sha256:
         """Authorize access to an object, and return the sha256 in ``key``. Raises :class:`Refused` for an unknown key or a wrong token."""
         if match := _SESSION_OBJECT.fullmatch(key):
-            tokens.check(self._secret, token, f"objects/{match[1]}/{right}", self._clock())
+            tokens.check(self.secret, token, f"objects/{match[1]}/{right}", self.clock())
             return Sha256(match[2])
         # Clients may read manifests. Only the owner of the session writes them, not through this service.
         if right == "read" and (match := _SESSION_MANIFEST.fullmatch(key)):
-            tokens.check(self._secret, token, f"objects/{match[1]}/read", self._clock())
+            tokens.check(self.secret, token, f"objects/{match[1]}/read", self.clock())
             return Sha256(match[2])
         if match := _WEIGHTS.fullmatch(key):
             if right == "write":
-                tokens.check(self._secret, token, UPLOAD, self._clock())
+                tokens.check(self.secret, token, UPLOAD, self.clock())
             return Sha256(match[1])
         if match := _DATASET_OBJECT.fullmatch(key):
             return Sha256(match[1])
@@ -265,9 +258,9 @@ class DataService:
         Every shard is read and checked: sha256, size, tokens within the vocabulary. Of remote tables, some rows of each column are read.
         Raises :class:`InvalidData`, and the errors of :class:`~dcnr.runtime.driver.ports.Tables`.
         """
-        if len(manifest) > self._limits.control_bytes:
+        if len(manifest) > self.limits.control_bytes:
             raise InvalidData(
-                f"the manifest has {len(manifest)} bytes, at most {self._limits.control_bytes} are allowed"
+                f"the manifest has {len(manifest)} bytes, at most {self.limits.control_bytes} are allowed"
             )
         parsed = Manifest.from_bytes(manifest)
         if parsed.origin is not None and parsed.train.count:
@@ -284,11 +277,11 @@ class DataService:
                 await self._verify(key, parsed.tokenizer.sha256)
             except NotFound as error:
                 raise _missing(key) from error
-        end = self._clock() + self._limits.request_timeout_s
+        end = self.clock() + self.limits.request_timeout_s
         shards = list(parsed.shard_sizes().items())
         for start in range(0, len(shards), SHARDS_AT_ONCE):
             part = shards[start : start + SHARDS_AT_ONCE]
-            if any(sha256 not in self._verified for sha256, _ in part) and self._clock() > end:
+            if any(sha256 not in self._verified for sha256, _ in part) and self.clock() > end:
                 # What was read is remembered, so the next request continues here.
                 raise StoreUnavailable(
                     f"dataset {parsed.name!r}: {start} of {len(shards)} shards are checked: repeat the request for the rest"
@@ -298,7 +291,7 @@ class DataService:
         same_name = [d for d, m in await self.list_datasets() if Manifest.from_bytes(m).name == parsed.name]
         if same_name[-1:] != [parsed.id]:
             await self._append_added(parsed.id)
-        await self._store.delete(f"{DELETED}{parsed.id}")
+        await self.store.delete(f"{DELETED}{parsed.id}")
         await self._create_or_repair(manifest_key(parsed.id), Sha256(parsed.id), _in_one(manifest))
 
     async def get_dataset(self, name: str) -> tuple[str, bytes]:
@@ -339,32 +332,32 @@ class DataService:
             # A damaged manifest can be deleted too, but its shards cannot be known.
             dataset = name if is_sha256(name) else (await self.get_dataset(name))[0]
             data = await self._read_manifest(dataset)
-            if self._unfinished is not None and (sessions := await self._unfinished(dataset)):
+            if self.unfinished is not None and (sessions := await self.unfinished(dataset)):
                 raise Refused(
                     f"dataset {dataset[:12]} is in use by unfinished sessions ({', '.join(sessions)}): let them "
                     f"finish, or stop them, as with `dcnr session stop {sessions[0]}`"
                 )
-            await self._store.delete(public_key(dataset))
+            await self.store.delete(public_key(dataset))
             await self._note_deletion(dataset)
             if sha256_of(data) == dataset:
                 others = (other for id, other in await self.list_datasets() if id != dataset)
                 kept = {sha256 for other in others for sha256 in Manifest.from_bytes(other).shard_sizes()}
                 for sha256 in Manifest.from_bytes(data).shard_sizes():
                     if sha256 not in kept:
-                        await self._store.delete(shard_key(sha256))
+                        await self.store.delete(shard_key(sha256))
                         self._rows.evict(sha256)
-            await self._store.delete(manifest_key(dataset))
+            await self.store.delete(manifest_key(dataset))
             self._manifests.pop(dataset, None)
             await self._note_deletion(dataset)  # A full store may only have room for it now.
             return dataset
 
     async def _note_deletion(self, dataset: str) -> None:
         with suppress(StoreUnavailable):
-            await self._store.put_hint(f"{DELETED}{dataset}", b"")
+            await self.store.put_hint(f"{DELETED}{dataset}", b"")
 
     async def get_evidence(self, name: str) -> bytes:
         """Returns the signed evidence of a wrong result, by id or prefix. Raises ``NotFound``, or ``InvalidData`` if ambiguous."""
-        keys = await self._store.list(PREFIX)
+        keys = await self.store.list(PREFIX)
         known = {id for key in keys if key == description_key(id := key.removeprefix(PREFIX).partition("/")[0])}
         matches = sorted(id for id in known if name and id.startswith(name))
         if len(matches) > 1:
@@ -375,7 +368,7 @@ class DataService:
             raise NotFound(
                 f"no evidence {name!r} is stored: `dcnr nodes` shows its id with the reason of each quarantine. Old evidence is deleted"
             )
-        return await self._store.get(description_key(matches[0]))
+        return await self.store.get(description_key(matches[0]))
 
     async def _check_shard(self, manifest: Manifest, sha256: Sha256, size: int) -> None:
         """Check that a shard exists and has the size and the tokens that its manifest promises."""
@@ -385,7 +378,7 @@ class DataService:
             if content is None:
                 async with self._reading:
                     content = await self._verify(key, sha256)
-            stored_size = await self._store.size(key)
+            stored_size = await self.store.size(key)
         except NotFound as error:
             raise _missing(key) from error
         if stored_size != size:
@@ -400,13 +393,13 @@ class DataService:
                 )
 
     async def _manifest(self, dataset: str) -> Manifest:
-        if dataset in self._manifests and self._clock() - self._manifests[dataset][1] < _MANIFEST_S:
+        if dataset in self._manifests and self.clock() - self._manifests[dataset][1] < _MANIFEST_S:
             self._manifests.move_to_end(dataset)
             return self._manifests[dataset][0]
         data = await self._read_manifest(dataset)
         await check(manifest_key(dataset), Sha256(dataset), data)
         manifest = Manifest.from_bytes(data)
-        self._manifests[dataset] = manifest, self._clock()
+        self._manifests[dataset] = manifest, self.clock()
         if len(self._manifests) > MANIFESTS_KEPT:
             self._manifests.popitem(last=False)
         return manifest
@@ -415,25 +408,25 @@ class DataService:
         if not is_sha256(dataset):
             raise InvalidData(f"{dataset!r} is not a valid dataset id")
         try:
-            return await self._store.get(manifest_key(dataset))
+            return await self.store.get(manifest_key(dataset))
         except NotFound as error:
             raise NotFound(f"unknown dataset {dataset}: see `dcnr data list`") from error
 
     async def _added(self) -> list[str]:
         """Returns the ids of all datasets in the order in which they were last added, deleted ones included."""
         order: dict[str, None] = {}
-        for key in await self._store.list(_ADDED):
-            dataset = (await self._store.get(key)).decode("ascii", "replace")
+        for key in await self.store.list(_ADDED):
+            dataset = (await self.store.get(key)).decode("ascii", "replace")
             order.pop(dataset, None)
             order[dataset] = None
         return list(order)
 
     async def _append_added(self, dataset: str) -> None:
-        names = await self._store.list(_ADDED)
+        names = await self.store.list(_ADDED)
         number = int(names[-1].removeprefix(_ADDED)) + 1 if names else 1
         while True:
             try:
-                await self._store.create(f"{_ADDED}{number:020}", dataset.encode())
+                await self.store.create(f"{_ADDED}{number:020}", dataset.encode())
                 return
             except AlreadyExists:
                 number += 1

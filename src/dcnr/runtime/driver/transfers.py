@@ -9,7 +9,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 
 from dcnr.base.limits import Limits
@@ -51,33 +51,28 @@ _WEIGHT_DOWNLOADS_MOST = 4
 TransferEffect = Download | Obtain | Keep | Upload | Fetch | FetchRetained | ReserveWeights | GetPiece | InstallWeights
 
 
+@dataclass(eq=False, repr=False)
 class Transfers:
     """Performs a PNode's transfer effects, and posts an event with the outcome of each one that has an id. Call it on the loop's thread."""
 
-    def __init__(
-        self,
-        home: Home,
-        service: ObjectTransfer | None,
-        return_memory: Callable[[], None] | None,
-        table: CountedTable,
-        limits: Limits,
-        post: Callable[[Event], None],
-        get_piece: PieceReader | None = None,
-    ) -> None:
-        """Set up the transfers. ``service``: ``None`` for a role with inline tensors only. ``return_memory`` runs when a session ends, and after downloads of weights."""
-        self._home = home
-        self._service, self._get_piece = service, get_piece
-        self._return_memory = return_memory
-        self._table = table
-        self._post = post
+    home: Home
+    service: ObjectTransfer | None
+    """The client of the data service; ``None`` for a role with inline tensors only."""
+    return_memory: Callable[[], None] | None
+    """Runs when a session ends, and after downloads of weights."""
+    table: CountedTable
+    limits: Limits
+    post: Callable[[Event], None]
+    get_piece: PieceReader | None = None
 
+    def __post_init__(self) -> None:
         # One thread keeps writes in order.
         self._thread = concurrent.futures.ThreadPoolExecutor(1, "snapshots")
         self._weight_downloads = defaultdict[PeerId, asyncio.Semaphore](
             lambda: asyncio.Semaphore(_WEIGHT_DOWNLOADS_MOST)
         )
-        self._prefetcher = RowPrefetcher(table, limits)
-        self.retainer = Retainer(home, table)
+        self._prefetcher = RowPrefetcher(self.table, self.limits)
+        self.retainer = Retainer(self.home, self.table)
         self.stoppable: dict[int, asyncio.Task[None]] = {}
         """Running ``Upload``, ``Obtain`` and ``GetPiece`` tasks, which can be canceled, by the id of their effect."""
 
@@ -105,7 +100,7 @@ class Transfers:
             reason_code = error.reason_code if isinstance(error, DCNRError) else ""
             event = TransferFailed(id=effect.id, reason=str(error), reason_code=reason_code, unreachable=unreachable)
         self.stoppable.pop(effect.id, None)
-        self._post(event)
+        self.post(event)
 
     async def _outcome(self, effect: TransferEffect) -> Event:
         match effect:
@@ -115,13 +110,13 @@ class Transfers:
                 async with self._weight_downloads[effect.peer] if effect.cached else nullcontext():
                     return await self._obtain(effect)
             case ReserveWeights(id=id, wanted=wanted, keep=keep, packed=packed):
-                objects, problem, code = await self._in_order(self._home.weights.reserve, wanted, keep, packed)
-                replaced = await self._in_order(self._home.weights.replaced)
+                objects, problem, code = await self._in_order(self.home.weights.reserve, wanted, keep, packed)
+                replaced = await self._in_order(self.home.weights.replaced)
                 return WeightsReserved(id=id, objects=objects, replaced=replaced, problem=problem, reason_code=code)
             case GetPiece():
                 return await self._piece(effect)
             case InstallWeights(id=id, sha256=sha256):
-                await self._in_order(self._home.weights.install, sha256)
+                await self._in_order(self.home.weights.install, sha256)
                 return Kept(id=id, sha256=sha256, size_bytes=0)
             case Keep():
                 sha256, size_bytes = await self._in_order(self._keep, effect)
@@ -137,8 +132,8 @@ class Transfers:
 
     @property
     def _remote(self) -> ObjectTransfer:
-        assert self._service is not None
-        return self._service
+        assert self.service is not None
+        return self.service
 
     # --- states --------------------------------------------------------------------------------------------
 
@@ -149,11 +144,11 @@ class Transfers:
             data = await self._get(effect)
             if effect.cached:
                 with suppress(OSError):  # The caller only needs the bytes, and the next scan reports a full disk.
-                    await self._in_order(self._home.weights.keep, effect.sha256, data)
-        return Downloaded(id=effect.id, handle=self._table.put(data), local=local)
+                    await self._in_order(self.home.weights.keep, effect.sha256, data)
+        return Downloaded(id=effect.id, handle=self.table.put(data), local=local)
 
     async def _obtain(self, effect: Obtain) -> Event:
-        home, session = self._home, effect.session
+        home, session = self.home, effect.session
         find = home.weights.verified if effect.cached else partial(self._read_local, session)
         keep = home.weights.keep if effect.cached else partial(home.keep_snapshot, session)
         # In the thread that also deletes objects, so that one that is found here stays.
@@ -163,46 +158,46 @@ class Transfers:
                 raise CorruptObject(f"object {effect.sha256[:12]} has {len(data)} bytes, expected {effect.size_bytes}")
             kept = await self._in_order(keep, effect.sha256, data)
             del data
-            if effect.cached and self._return_memory is not None:
-                await self._in_order(self._return_memory)
+            if effect.cached and self.return_memory is not None:
+                await self._in_order(self.return_memory)
         path = kept if isinstance(kept, str) else ""
         return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes, path=path)
 
     async def _piece(self, effect: GetPiece) -> Event:
-        assert self._get_piece is not None
+        assert self.get_piece is not None
         piece = Piece(sha256=effect.sha256, offset=effect.offset, size_bytes=effect.size_bytes)
-        data = await self._get_piece(effect.peer, piece, effect.digest, effect.token, effect.address)
-        await self._in_order(self._home.weights.write, piece, data)
+        data = await self.get_piece(effect.peer, piece, effect.digest, effect.token, effect.address)
+        await self._in_order(self.home.weights.write, piece, data)
         return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
 
     async def _get(self, effect: Download | Obtain) -> bytes:
         return await self._remote.get_object(effect.peer, effect.session, effect.sha256, effect.token, effect.address)
 
     def _read_local(self, session: SessionId, sha256: Sha256) -> bytes | None:
-        data = self._home.snapshot(session, sha256) or self._home.cached(sha256)
-        return self._home.peer_snapshot(session, sha256) if data is None else data
+        data = self.home.snapshot(session, sha256) or self.home.cached(sha256)
+        return self.home.peer_snapshot(session, sha256) if data is None else data
 
     def _keep(self, effect: Keep) -> tuple[Sha256, int]:
         try:
-            data: Content = self._table.get(effect.handle)
+            data: Content = self.table.get(effect.handle)
         finally:
-            self._table.release(effect.handle)
+            self.table.release(effect.handle)
         digest = hashlib.sha256()
         for piece in pieces(data):
             digest.update(piece)
         sha256 = Sha256(digest.hexdigest())
-        self._home.keep_snapshot(effect.session, sha256, data)
+        self.home.keep_snapshot(effect.session, sha256, data)
         return sha256, len(data)
 
     async def _upload(self, effect: Upload) -> None:
         file = None
         try:
-            file = await asyncio.to_thread(self._home.open_snapshot, effect.session, effect.sha256)
+            file = await asyncio.to_thread(self.home.open_snapshot, effect.session, effect.sha256)
             data: Content | None = file
             if data is None:  # It may be a tensor.
                 data = await self.retainer.read(effect.session, effect.sha256)
             if data is None:  # An auditor may have received the audited shard as its reducer.
-                data = await asyncio.to_thread(self._home.peer_snapshot, effect.session, effect.sha256)
+                data = await asyncio.to_thread(self.home.peer_snapshot, effect.session, effect.sha256)
             if data is None:
                 raise CorruptObject(f"the object {effect.sha256} is missing")
             await self._remote.put_object(
@@ -216,41 +211,41 @@ class Transfers:
         transfer = self.stoppable.pop(id, None)
         if transfer is not None:
             transfer.cancel()
-            self._post(TransferFailed(id=id, reason="the upload is not needed any more"))
+            self.post(TransferFailed(id=id, reason="the upload is not needed any more"))
 
     async def discard(self, effect: Discard) -> None:
-        discard = self._home.discard_peer_snapshots if effect.guarded else self._home.discard_snapshots
+        discard = self.home.discard_peer_snapshots if effect.guarded else self.home.discard_snapshots
         await self._delete(f"snapshots of session {effect.session}", discard, effect.session, frozenset(effect.keep))
-        if not effect.keep and not effect.guarded and self._return_memory is not None:
-            await self._in_order(self._return_memory)
+        if not effect.keep and not effect.guarded and self.return_memory is not None:
+            await self._in_order(self.return_memory)
 
     async def delete(self, effect: Delete) -> None:
         what = f"objects of session {effect.session}"
-        await self._delete(what, self._home.delete, effect.session, effect.objects, effect.own)
+        await self._delete(what, self.home.delete, effect.session, effect.objects, effect.own)
 
     async def scan(self) -> None:
         """Scan the home and post the result. It uses another thread, so that it does not wait behind writes of large states."""
-        self._post(await asyncio.to_thread(self._home.scan))
+        self.post(await asyncio.to_thread(self.home.scan))
 
     async def evict(self, objects: Sequence[Sha256]) -> None:
-        await self._delete("cached objects", self._home.evict, objects)
+        await self._delete("cached objects", self.home.evict, objects)
 
     # --- tensors -------------------------------------------------------------------------------------------
 
     def _tensor(self, ref: InlineTensor | TensorRef, data: bytes) -> TensorRef:
         """Copy bytes into a new tensor in the table. Raises ``ValueError`` if they do not have the size of the tensor."""
-        backend = self._table.backend
+        backend = self.table.backend
         tensor = backend.empty(ref.shape, ref.dtype)
         backend.view(tensor)[:] = data
-        return TensorRef(handle=self._table.put(tensor), shape=ref.shape, dtype=ref.dtype)
+        return TensorRef(handle=self.table.put(tensor), shape=ref.shape, dtype=ref.dtype)
 
     def fetch_inline(self, id: int, values: tuple[InlineTensor, ...]) -> None:
         try:
             tensors = tuple(self._tensor(value, value.data) for value in values)
         except (ValueError, TypeError, KeyError, RuntimeError) as error:
-            self._post(TransferFailed(id=id, reason=f"malformed inline tensor: {error}"))
+            self.post(TransferFailed(id=id, reason=f"malformed inline tensor: {error}"))
         else:
-            self._post(Fetched(id=id, tensors=tensors))
+            self.post(Fetched(id=id, tensors=tensors))
 
     async def _retained(self, effect: FetchRetained) -> tuple[TensorRef, ...]:
         retained: list[TensorRef] = []
@@ -261,7 +256,7 @@ class Transfers:
                 retained.append(replace(self._tensor(sized, data), digest=ref.digest))
         except (DCNRError, OSError, ValueError) as error:
             for tensor in retained:
-                self._table.release(tensor.handle)
+                self.table.release(tensor.handle)
             if isinstance(error, DCNRError):
                 raise
             raise NotFound(str(error)) from error

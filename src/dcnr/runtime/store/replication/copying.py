@@ -10,7 +10,7 @@ import json
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 
 from dcnr.base.limits import LIMITS, Limits
 from dcnr.community.people.log import LABELS, SNAPSHOTS, TEXT_PREFIXES, submission_of, tombstone_key
@@ -45,29 +45,22 @@ class _SessionCopy:
     waiting: deque[bytes] = field(default_factory=deque)
 
 
+@dataclass(eq=False, repr=False)
 class Copier:
     """Copies the objects under ``prefixes``, except ``without``, to the mirror in rounds. After an exception, a new copier is needed.
     ``hold`` is called with the step of a checkpoint that should not be dropped while it is copied, and with 0 afterwards."""
 
+    store: Store
+    mirror: Store
+    prefixes: tuple[str, ...]
+    hold: Callable[[SessionId, int], None]
+    _: KW_ONLY
+    without: tuple[str, ...] = ()
+    limits: Limits = LIMITS
     dispensable: tuple[str, ...] = (SNAPSHOTS,)
     """Key prefixes of the objects without which a mirror counts as complete, if they are damaged in the store."""
 
-    def __init__(
-        self,
-        store: Store,
-        mirror: Store,
-        prefixes: Iterable[str],
-        hold: Callable[[SessionId, int], None],
-        *,
-        without: tuple[str, ...] = (),
-        limits: Limits = LIMITS,
-    ) -> None:
-        self._store = store
-        self._mirror = mirror
-        self._prefixes = tuple(prefixes)
-        self._without = without
-        self._limits = limits
-        self._hold = hold
+    def __post_init__(self) -> None:
         self._listed: set[str] = set()
         self._mirrored: set[str] | None = None
         self._sessions: dict[SessionId, _SessionCopy] = {}
@@ -92,18 +85,18 @@ class Copier:
 
     async def listed(self) -> set[str]:
         """List the keys of the store that this copier is responsible for. Raises :class:`~dcnr.errors.StoreError`."""
-        await self._store.size(IDENTITY_KEY)
-        return await self._list(self._store)
+        await self.store.size(IDENTITY_KEY)
+        return await self._list(self.store)
 
     async def _list(self, store: Store) -> set[str]:
-        return {key for key in await objects.listed(store, self._prefixes) if not key.startswith(self._without)}
+        return {key for key in await objects.listed(store, self.prefixes) if not key.startswith(self.without)}
 
     async def round(self, keys: set[str]) -> list[str]:
         """Copy the store's ``keys`` to the mirror. Returns why it is still incomplete. Raises ``StoreError`` and ``ContinuedElsewhere``."""
-        await still_a_mirror(self._mirror)
+        await still_a_mirror(self.mirror)
         self._listed, self._problems = keys, []
         if self._mirrored is None:
-            self._mirrored = await self._list(self._mirror)
+            self._mirrored = await self._list(self.mirror)
         withdrawn = layout.withdrawn_texts(keys)
         await self._delete(withdrawn & self.mirrored)
         try:
@@ -132,7 +125,7 @@ class Copier:
         try:
             await self._copy(key)
         except Damaged as error:
-            if not key.startswith(self.dispensable) and await objects.exists(self._store, key):
+            if not key.startswith(self.dispensable) and await objects.exists(self.store, key):
                 self._problems.append(str(error))
 
     async def _copy(self, key: str) -> None:
@@ -147,19 +140,19 @@ class Copier:
     async def _copy_one(self, key: str) -> None:
         try:
             if layout.names_others(key):
-                for other, needed in layout.named(key, await self._store.get(key)).items():
+                for other, needed in layout.named(key, await self.store.get(key)).items():
                     await (self._copy(other) if needed else self._try(other))
             if layout.hash_in(key) is None:
-                await still_a_mirror(self._mirror)
-            self.copied_bytes += await objects.copy(self._store, key, self._mirror)
+                await still_a_mirror(self.mirror)
+            self.copied_bytes += await objects.copy(self.store, key, self.mirror)
             self.mirrored.add(key)
             # Another orchestrator may have copied the text since this one has listed the mirror.
             await self._delete(layout.withdrawn_texts([key]))
             is_deletable = key.startswith((*TEXT_PREFIXES, LABELS, layout.EVIDENCE))
-            if is_deletable and await objects.exists(self._mirror, tombstone_key(submission_of(key))):
+            if is_deletable and await objects.exists(self.mirror, tombstone_key(submission_of(key))):
                 await self._delete([key])  # A standby's change feed has brought the withdrawal meanwhile.
         except NotFound:
-            if not (shared := release.shared_key(key)) or not await objects.exists(self._store, shared):
+            if not (shared := release.shared_key(key)) or not await objects.exists(self.store, shared):
                 raise Damaged(f"{key} is missing in the store") from None
             await self._copy(shared)
         except (CorruptObject, ProtocolError) as error:
@@ -171,8 +164,8 @@ class Copier:
 
     async def _delete(self, keys: Collection[str]) -> None:
         for key in sorted(keys):
-            await still_a_mirror(self._mirror)
-            await self._mirror.delete(key)
+            await still_a_mirror(self.mirror)
+            await self.mirror.delete(key)
             self.mirrored.discard(key)
 
     # --- sessions -------------------------------------------------------------------------------------------
@@ -185,7 +178,7 @@ class Copier:
             self._sessions.pop(id, None)
             return
         session = self._sessions.setdefault(id, _SessionCopy(ReplayedLog(id), ReplayedLog(id)))
-        session.waiting += await session.stored.read(self._store)
+        session.waiting += await session.stored.read(self.store)
         if session.stored.next_key in copied:
             raise Damaged(f"{session.stored.next_key} is missing in the store")
         if session.stored.state.status == "deleted":
@@ -193,14 +186,14 @@ class Copier:
             await self._delete([key for key in copied if not key.startswith(log_prefix(id))])
             return
         await self._copy(record_key(id))
-        init = Record.from_bytes(await self._mirror.get(record_key(id))).init
+        init = Record.from_bytes(await self.mirror.get(record_key(id))).init
         initial = None if init is None else init.manifest
         await self._checkpoint(id, initial)
         last = session.stored.state.last
         # The newest comes first: a slow mirror may not get the others before they are dropped.
         lacks = [(commit, await self._commit(id, commit)) for commit in reversed(session.stored.state.commits)]
         if any(reason for _, reason in lacks):
-            session.waiting += await session.stored.read(self._store)
+            session.waiting += await session.stored.read(self.store)
         for number, (commit, reason) in enumerate(lacks):
             if reason and commit in session.stored.state.commits:
                 self._problems.append(f"session {id[:12]}: {reason}")
@@ -213,11 +206,11 @@ class Copier:
         """Copy a checkpoint to the mirror, asking the orchestrator not to drop it meanwhile. Returns why that failed, or ''."""
         try:
             if await self._complete(id, commit) is None:
-                self._hold(id, commit.step)
+                self.hold(id, commit.step)
                 try:
                     await self._checkpoint(id, commit.manifest)
                 finally:
-                    self._hold(id, 0)
+                    self.hold(id, 0)
         except Damaged as error:
             return str(error)
         return ""
@@ -231,7 +224,7 @@ class Copier:
 
     async def _states(self, id: SessionId, manifest: Sha256) -> frozenset[str]:
         if (id, manifest) not in self._manifests:
-            self._manifests[id, manifest] = await states(self._mirror, id, manifest)
+            self._manifests[id, manifest] = await states(self.mirror, id, manifest)
         return self._manifests[id, manifest]
 
     async def _complete(self, id: SessionId, commit: Base) -> frozenset[str] | None:
@@ -253,11 +246,11 @@ class Copier:
                     return
                 if manifest is not None:  # It has the losses of its steps.
                     await self._try(manifest_key(id, manifest))
-                await still_a_mirror(self._mirror)
-                await objects.first(self._mirror, key, data)
+                await still_a_mirror(self.mirror)
+                await objects.first(self.mirror, key, data)
                 self.mirrored.add(key)
                 self.copied_bytes += len(data)
-            elif after.next_key not in self.mirrored and await self._mirror.get(key) != data:
+            elif after.next_key not in self.mirrored and await self.mirror.get(key) != data:
                 raise Damaged(f"{key} is different from its copy")  # The store has lost entries, and went on.
             session.copied = after
             session.waiting.popleft()
@@ -284,7 +277,7 @@ class Copier:
     async def _known_releases(self) -> None:
         """Retry copying the releases in the mirror's log: some may have been damaged in the store when their log entries were copied."""
         while (entry := release.entry_key(self._release_entries + 1)) in self.mirrored:
-            self._releases.take(await self._mirror.get(entry))
+            self._releases.take(await self.mirror.get(entry))
             self._release_entries += 1
         for id in self._releases.known:
             await self._try(release.description_key(id))
@@ -292,7 +285,7 @@ class Copier:
     async def _remove_deleted(self, keys: set[str]) -> None:
         """Propagate deletions to the mirror: of datasets, releases, and old entries of the ledger and of the logs of audit choices."""
         noted = layout.deleted_datasets(keys)
-        gone = [key for key in sorted(noted & self.mirrored - keys) if not await objects.exists(self._store, key)]
+        gone = [key for key in sorted(noted & self.mirrored - keys) if not await objects.exists(self.store, key)]
         # A stored log may delete the base of an adapter.
         deleted = (id for id in self._releases.deleted if not self._releases.adapters_of(id))
         gone += self.mirrored.intersection(map(release.description_key, deleted))
@@ -314,23 +307,23 @@ class Copier:
         if lacking := {key for key in self.mirrored - keys if key.startswith(ENCODERS)}:
             for tombstone in sorted(key for key in self.mirrored if key.startswith(DELETED_ENCODERS)):
                 with suppress(ValueError, TypeError):
-                    named = json.loads(await self._mirror.get(tombstone))
+                    named = json.loads(await self.mirror.get(tombstone))
                     await self._delete(lacking.intersection(named, self.mirrored))
 
     async def _remove_evidence(self, keys: set[str]) -> None:
         """Delete the evidence that the store lacks, if the retention limits explain that (:mod:`dcnr.orchestrator.audit.evidence`)."""
         while (entry := f"{layout.EVIDENCE}{len(self._evidence) + 1:020d}") in self.mirrored:
             try:
-                id, size_bytes = json.loads(await self._mirror.get(entry))
+                id, size_bytes = json.loads(await self.mirror.get(entry))
                 self._evidence.append((str(id), int(size_bytes)))
             except (ValueError, TypeError):
                 self._evidence.append(("", 0))
         old, total = set(), 0
         for count, (id, size_bytes) in enumerate(reversed(self._evidence), 1):
             total += size_bytes
-            if count > self._limits.evidence_most or total > self._limits.evidence_bytes:
+            if count > self.limits.evidence_most or total > self.limits.evidence_bytes:
                 old.add(f"{layout.EVIDENCE}{id}")
         await self._delete([key for key in self.mirrored - keys if key.rpartition("/")[0] in old])
 
     async def _named(self, keys: Iterable[str]) -> set[str]:
-        return {other for key in sorted(keys) for other in layout.named(key, await self._mirror.get(key))}
+        return {other for key in sorted(keys) for other in layout.named(key, await self.mirror.get(key))}

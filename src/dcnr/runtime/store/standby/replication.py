@@ -34,11 +34,11 @@ class CurrentCopier(Copier):
 
     async def round(self, keys: set[str]) -> list[str]:
         entries = list(self._served.release_log.values())
-        while (data := await read(self._store, release.entry_key(len(entries) + 1))) is not None:
+        while (data := await read(self.store, release.entry_key(len(entries) + 1))) is not None:
             entries.append(data)
         releases = _replayed(entries)
         # A rebase may have cut the log back to an entry whose release was never copied.
-        lacks_current = releases.current and not await exists(self._mirror, release.description_key(releases.current))
+        lacks_current = releases.current and not await exists(self.mirror, release.description_key(releases.current))
         if len(entries) > len(self._served.release_log) or lacks_current:
             try:
                 await self._copy_current(releases)
@@ -60,7 +60,7 @@ class CurrentCopier(Copier):
 
     async def _evict(self, releases: release.Releases) -> bool:
         """Deletes the oldest release that is not served, not being copied and not the base of another. Returns whether there was one."""
-        described = [key for key in map(release.description_key, releases.known) if await exists(self._mirror, key)]
+        described = [key for key in map(release.description_key, releases.known) if await exists(self.mirror, key)]
         served = release.description_key(_replayed(self._served.release_log.values()).current)
         kept = {served, *self.mirrored, *await self._named(described)}
         if victim := next((key for key in described if key not in kept), ""):

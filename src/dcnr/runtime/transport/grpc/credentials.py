@@ -63,24 +63,22 @@ class _Pin:
     record: PeerRecord
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Security:
     """The credentials of this process, and the authentication of its servers and callers. ``certificate``: its own server's, if any."""
 
-    def __init__(
-        self,
-        *,
-        signer: Signer,
-        peer: PeerId,
-        community: Community,
-        certificate: Certificate | None = None,
-        limits: Limits = LIMITS,
-        http_proxy: str = "",
-        environment: Mapping[str, str] | None = None,
-        learned: Callable[[], None] = lambda: None,
-    ) -> None:
-        """Set up the credentials. ``environment`` has the no-proxy variables. ``learned`` is called when a server shows a newer charter."""
-        self.community = community
-        self.certificate = certificate
+    signer: Signer
+    peer: PeerId
+    community: Community
+    certificate: Certificate | None = None
+    limits: Limits = LIMITS
+    http_proxy: str = ""
+    environment: Mapping[str, str] | None = None
+    """The environment variables that name the hosts which bypass the proxy."""
+    learned: Callable[[], None] = lambda: None
+    """Called when a server shows a newer charter."""
+
+    def __post_init__(self) -> None:
         self.admission: tuple[Signed, ...] = ()
         """The signed admission of this process to the community, which it shows to other peers; empty until it has joined."""
         self.machine: Security | None = None
@@ -90,16 +88,10 @@ class Security:
         self.route: Callable[[str], Awaitable[str]] = transport.direct
         self.check_available: Callable[[str], None] = lambda call: None
         """Raises a :class:`~dcnr.errors.DCNRError` for an authorized call that this process does not serve now."""
-        self.signer = signer
-        self.peer = peer
-        self._limits = limits
-        self._http_proxy = http_proxy
-        self._environment = environment or {}
-        self._learned = learned
         self._pins: dict[str, _Pin] = {}
         self._proofs: dict[Sha256, tuple[tuple[Signed, ...], Metadata]] = {}
         self._callers: dict[bytes, Caller] = {}
-        self._allowances = TokenBuckets(limits.calls_per_s, limits.calls_burst)
+        self._allowances = TokenBuckets(self.limits.calls_per_s, self.limits.calls_burst)
         self._non_members = TokenBuckets(_NON_MEMBER_CALLS_PER_S, _NON_MEMBER_CALLS_BURST)
         self._changes = 0
         """The community's change counter when the cache of verified callers was last cleared; a new value clears it again."""
@@ -109,7 +101,7 @@ class Security:
     async def open_channel(self, address: str, receive_bytes: int, *, to_orchestrator: bool = False) -> Channel:
         """A channel to a member of the community. Raises :class:`Unreachable`, and :class:`Refused` if another program is there."""
         target = await self.route(address)
-        http_proxy = proxy.choose(address, target, self._http_proxy, self._environment)
+        http_proxy = proxy.choose(address, target, self.http_proxy, self.environment or {})
         pin = self._pins.get(address)
         if pin is None:
             pin = self._pins[address] = await self._identify(address, target, http_proxy)
@@ -150,11 +142,11 @@ class Security:
 
     def _channel(self, target: str, receive_bytes: int, certificate: bytes, http_proxy: str) -> Channel:
         credentials = grpc.ssl_channel_credentials(root_certificates=certificate)
-        return transport.open_channel(target, self._limits, receive_bytes, http_proxy, credentials)
+        return transport.open_channel(target, self.limits, receive_bytes, http_proxy, credentials)
 
     async def _identify(self, address: str, target: str, http_proxy: str) -> _Pin:
         try:
-            async with asyncio.timeout(self._limits.dial_timeout_s):
+            async with asyncio.timeout(self.limits.dial_timeout_s):
                 der = await _certificate_at(target, http_proxy)
         except ssl.SSLError as error:
             raise Refused(
@@ -164,15 +156,15 @@ class Security:
         except (OSError, TimeoutError, EOFError) as error:
             raise Unreachable(f"{address} does not answer ({with_privacy_advice(_reason(error))})") from error
         sha256, pem = sha256_of(der), ssl.DER_cert_to_PEM_cert(der).encode()
-        channel = self._channel(target, transport.message_bytes(self._limits), pem, http_proxy)
+        channel = self._channel(target, transport.message_bytes(self.limits), pem, http_proxy)
         reply = await transport.call_once(
-            channel, _INTRODUCE, to_proto(Introduce()), address, self._limits.dial_timeout_s
+            channel, _INTRODUCE, to_proto(Introduce()), address, self.limits.dial_timeout_s
         )
         introduced: Introduced = from_proto(reply)
         before = self.community.charters.envelopes
         record = self.community.server(introduced, sha256)
         if self.community.charters.envelopes != before:
-            self._learned()
+            self.learned()
         return _Pin(certificate=pem, sha256=sha256, introduced=introduced, record=record)
 
     def _proof(self, certificate: Sha256) -> Metadata:

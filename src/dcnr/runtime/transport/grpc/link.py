@@ -7,7 +7,7 @@ import asyncio
 import hashlib
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import InitVar, dataclass, field, replace
 from typing import Any, Protocol
 
 import grpc
@@ -176,29 +176,25 @@ class Handshake:
     """The tensor that the peer had partly received when the previous link broke: its header, and the offset at which to resume."""
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Link:
     """An open two-way stream of messages and tensors with one peer. ``dialled`` = opened by this side; ``nonce`` identifies it at both
     ends. ``ended`` is called once, synchronously, with the link, the reason, and whether the driver should be notified."""
 
-    def __init__(
-        self,
-        *,
-        remote: Descriptor,
-        nonce: str,
-        dialled: bool,
-        stream: ByteStream,
-        table: TensorTable,
-        events: LinkEvents,
-        limits: Limits,
-        ended: Callable[[Link, str, bool], None],
-        first: bytes | None = None,
-        terms: Handshake,
-        pace: BandwidthLimits,
-        allowance: TokenBucket | None = None,
-    ) -> None:
-        self.remote = remote
-        self.nonce = nonce
-        self.dialled = dialled
+    remote: Descriptor
+    nonce: str
+    dialled: bool
+    stream: ByteStream
+    table: TensorTable
+    events: LinkEvents
+    limits: Limits
+    ended: Callable[[Link, str, bool], None]
+    first: bytes | None = None
+    terms: InitVar[Handshake]
+    pace: BandwidthLimits
+    allowance: TokenBucket | None = None
+
+    def __post_init__(self, terms: Handshake) -> None:
         self.check: Callable[[], object] = lambda: None
         """Membership check, which raises a :class:`DCNRError` if the peer does not belong to the community any more."""
         self.relayed = False
@@ -212,18 +208,10 @@ class Link:
         self.begun = terms.here
         """A partly received tensor, whose transfer may resume on the next link."""
         self._loop = asyncio.get_running_loop()
-        self.state = ConnectionState(limits, Instant(self._loop.time()))
-        self._pace = pace
-        self._allowance = allowance
-        self._stream = stream
-        self._table = table
-        self._events = events
-        self._limits = limits
-        self._ended = ended
+        self.state = ConnectionState(self.limits, Instant(self._loop.time()))
         self._control: deque[bytes] = deque()
         self._control_offset = 0
         """Bytes already sent of the oldest queued control frame, if it is so large that it is sent in pieces."""
-        self._first = first
         self._tensors: deque[TensorFrame] = deque()
         self._outgoing: _OutgoingTensor | None = None
         """Send state of the oldest queued tensor, once its first chunk was written."""
@@ -249,14 +237,14 @@ class Link:
         """Queue a message. A full queue or a frame that is too large ends the link."""
         if self._over.is_set():
             return
-        if len(self._control) + len(self._tensors) >= self._limits.link_queue:
-            self.end(f"the peer does not read: {self._limits.link_queue} frames are waiting", bye=False)
+        if len(self._control) + len(self._tensors) >= self.limits.link_queue:
+            self.end(f"the peer does not read: {self.limits.link_queue} frames are waiting", bye=False)
         elif isinstance(message, TensorFrame):
-            self._table.hold(message.tensor.handle)
+            self.table.hold(message.tensor.handle)
             self._tensors.append(message)
         else:
             data = control_frame(message)
-            if len(data) > message_bytes(self._limits):
+            if len(data) > message_bytes(self.limits):
                 self.end(f"{type(message).__name__} of {len(data)} bytes is larger than any frame may be")
             else:
                 self._control.append(data)
@@ -271,18 +259,18 @@ class Link:
         if self._tick_timer is not None:
             self._tick_timer.cancel()
         for frame in self._tensors:
-            self._table.release(frame.tensor.handle)
+            self.table.release(frame.tensor.handle)
         self._tensors.clear()
         self._outgoing = None
         if self._partial is not None:
             self.begun = self._partial if self._partial.view is not None else None
             self._partial = None
         self._wake.set()
-        self._ended(self, reason, tell)
+        self.ended(self, reason, tell)
 
     async def _write(self) -> None:
-        if self._first is not None:
-            await self._stream.write(self._first)
+        if self.first is not None:
+            await self.stream.write(self.first)
         while not self._over.is_set() or self._bye is not None:
             if self._keepalive_due:
                 self._keepalive_due = False
@@ -295,7 +283,7 @@ class Link:
                 await self._put(self._next_whole())
             elif self._over.is_set() and not self._control:
                 bye = link_pb2.Bye(reason=self._bye or "", reason_code=self.reason_code)
-                await self._stream.write(link_pb2.Frame(bye=bye).SerializeToString())
+                await self.stream.write(link_pb2.Frame(bye=bye).SerializeToString())
                 return
             elif (self._control or self._tensors) and (self._over.is_set() or self.state.has_room()):
                 await (self._write_piece() if self._control else self._write_chunk())
@@ -305,15 +293,15 @@ class Link:
 
     async def _put(self, frame: bytes, *, urgent: bool = True) -> None:
         if urgent:
-            self._pace.up.count(len(frame))
+            self.pace.up.count(len(frame))
         else:
-            await self._pace.up.take(len(frame))
+            await self.pace.up.take(len(frame))
         self.state.wrote(self._now())
-        await self._stream.write(frame)
+        await self.stream.write(frame)
 
     @property
     def _piece_bytes(self) -> int:
-        return min(self.state.piece_bytes, self._pace.up.piece_bytes)
+        return min(self.state.piece_bytes, self.pace.up.piece_bytes)
 
     def _passes_whole(self, frame: bytes) -> bool:
         """Whether a control frame is sent unsplit: it is small enough not to block others."""
@@ -364,7 +352,7 @@ class Link:
         await self._put(chunk_frame(chunk, data), urgent=False)
         if chunk.last and self._outgoing is tensor:
             self._outgoing = None
-            self._table.release(self._tensors.popleft().tensor.handle)
+            self.table.release(self._tensors.popleft().tensor.handle)
 
     def _start_tensor(self) -> _OutgoingTensor:
         """Start sending the oldest tensor, or resume the one that an older link has left unfinished."""
@@ -382,7 +370,7 @@ class Link:
         self._outgoing = _OutgoingTensor(
             number=self._numbers,
             header=to_proto(frame),
-            data=self._table.backend.view(self._table.get(frame.tensor.handle)),
+            data=self.table.backend.view(self.table.get(frame.tensor.handle)),
             offset=offset,
         )
         return self._outgoing
@@ -391,7 +379,7 @@ class Link:
 
     async def _read(self) -> None:
         while True:
-            data = await self._stream.read()
+            data = await self.stream.read()
             if data is EOF:
                 self.end("the connection was lost", bye=False)
                 return
@@ -400,7 +388,7 @@ class Link:
             self.state.heard(self._now())
             if not self._within_rate_limit(1):
                 continue
-            await self._pace.down.take(len(data))
+            await self.pace.down.take(len(data))
             try:
                 await self._take(data)
             except WireError as error:
@@ -409,10 +397,10 @@ class Link:
 
     def _within_rate_limit(self, frames: int) -> bool:
         """Charge frames to the peer's rate limit. Returns whether they are allowed; if not, the link has ended."""
-        if self._allowance is None or self._allowance.take(self._loop.time(), frames):
+        if self.allowance is None or self.allowance.take(self._loop.time(), frames):
             return True
         self.flooded = True
-        self.end(f"the peer sends more than {self._limits.frames_per_s:g} frames a second")
+        self.end(f"the peer sends more than {self.limits.frames_per_s:g} frames a second")
         return False
 
     async def _take(self, data: bytes) -> None:
@@ -439,7 +427,7 @@ class Link:
         kind = frame.WhichOneof("kind")
         if kind not in _KINDS.values():
             raise WireError(f"a frame of kind {kind} on an open link")
-        self._events.received(self.remote.peer, self.remote.incarnation, from_proto(getattr(frame, str(kind))))
+        self.events.received(self.remote.peer, self.remote.incarnation, from_proto(getattr(frame, str(kind))))
 
     def _take_bundle(self, bundle: link_pb2.Bundle) -> None:
         if not 1 <= len(bundle.frames) <= BUNDLED_MOST:
@@ -467,8 +455,8 @@ class Link:
 
     def _take_piece(self, piece: link_pb2.Piece) -> None:
         self._pieces += piece.data
-        if len(self._pieces) > message_bytes(self._limits):
-            raise WireError(f"a control frame of more than {message_bytes(self._limits)} bytes")
+        if len(self._pieces) > message_bytes(self.limits):
+            raise WireError(f"a control frame of more than {message_bytes(self.limits)} bytes")
         if piece.last:
             data, self._pieces = bytes(self._pieces), bytearray()
             self._take_control(parse(link_pb2.Frame, data))
@@ -494,18 +482,18 @@ class Link:
         """Start or resume receiving a tensor: check the header in its first chunk, and only then allocate memory for it."""
         frame: TensorFrame = from_proto(chunk.header)
         expected = tensor_bytes(frame.tensor)
-        if chunk.size != expected or expected > self._limits.object_bytes:
+        if chunk.size != expected or expected > self.limits.object_bytes:
             raise WireError(
                 f"{frame.tensor.dtype}{list(frame.tensor.shape)} is {expected} bytes (at most "
-                f"{self._limits.object_bytes}), but {chunk.size} are announced"
+                f"{self.limits.object_bytes}), but {chunk.size} are announced"
             )
         begun, self.begun = self.begun, None  # Only the first tensor of a link may resume.
         partial = PartialTensor(number=chunk.frame, frame=frame, size=expected, offset=chunk.offset)
         if chunk.offset != 0 and (begun is None or begun.frame != frame or begun.offset != chunk.offset):
             raise WireError(f"a tensor goes on at {chunk.offset} that had not come so far")
-        if self._events.check_frame(self.remote.peer, frame) is not None:
+        if self.events.check_frame(self.remote.peer, frame) is not None:
             # The state machine answers from the header (handle 0): stale, duplicate, no ticket yet, or refused.
-            self._events.received(self.remote.peer, self.remote.incarnation, frame)
+            self.events.received(self.remote.peer, self.remote.incarnation, frame)
             if not chunk.last:
                 self._unwanted = chunk.frame
                 self._keepalive_due = True
@@ -514,8 +502,8 @@ class Link:
         if begun is not None and chunk.offset != 0:
             begun.number = chunk.frame
             return begun
-        partial.tensor = self._table.backend.empty(frame.tensor.shape, frame.tensor.dtype)
-        partial.view = self._table.backend.view(partial.tensor)
+        partial.tensor = self.table.backend.empty(frame.tensor.shape, frame.tensor.dtype)
+        partial.view = self.table.backend.view(partial.tensor)
         if frame.tensor.digest is not None:
             partial.hasher = hashlib.sha256()
         return partial
@@ -530,8 +518,8 @@ class Link:
         ref = partial.frame.tensor
         if partial.hasher is not None and partial.hasher.hexdigest() != ref.digest:
             raise WireError(f"a tensor's bytes have hash {partial.hasher.hexdigest()}, expected {ref.digest}")
-        handle = self._table.put(partial.tensor)
-        self._events.received(
+        handle = self.table.put(partial.tensor)
+        self.events.received(
             self.remote.peer, self.remote.incarnation, replace(partial.frame, tensor=replace(ref, handle=handle))
         )
 
@@ -546,7 +534,7 @@ class Link:
         )
 
     def _schedule_tick(self) -> None:
-        self._tick_timer = self._loop.call_later(self._limits.heartbeat_interval_s, self._tick)
+        self._tick_timer = self._loop.call_later(self.limits.heartbeat_interval_s, self._tick)
 
     def _tick(self) -> None:
         """Run every heartbeat interval: end the link if the peer is silent, and schedule a keepalive or ping if one is due."""

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import logging
 import secrets
-from dataclasses import dataclass, field, replace
+from dataclasses import InitVar, dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -77,29 +77,25 @@ class _DialAttempt:
             self.call.cancel()
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class LinkHub:
     """All links of this process, on one asyncio loop. ``descriptor.addresses`` may be set after the start of the server. ``security``: the
     credentials of a member of a community; ``None`` = no encryption."""
 
-    def __init__(
-        self,
-        *,
-        descriptor: Descriptor,
-        table: TensorTable,
-        events: LinkEvents,
-        limits: Limits = LIMITS,
-        http_proxy: str = "",
-        security: Security | None = None,
-        pace: BandwidthLimits | None = None,
-    ) -> None:
-        self.descriptor = descriptor
-        self.limits = limits
-        self.security = security
+    descriptor: Descriptor
+    table: TensorTable
+    events: LinkEvents
+    limits: Limits = LIMITS
+    http_proxy: InitVar[str] = ""
+    security: Security | None = None
+    pace: InitVar[BandwidthLimits | None] = None
+
+    def __post_init__(self, http_proxy: str, pace: BandwidthLimits | None) -> None:
         self._pace = pace or BandwidthLimits()
-        self.uplink = Uplink(limits)
-        self.channels: transport.Channels = security or transport.PlainChannels(limits, http_proxy)
-        self.tunnels = Tunnels(self.channels, limits)
-        self.dial_back = DialBack(descriptor.peer, self.channels, limits)
+        self.uplink = Uplink(self.limits)
+        self.channels: transport.Channels = self.security or transport.PlainChannels(self.limits, http_proxy)
+        self.tunnels = Tunnels(self.channels, self.limits)
+        self.dial_back = DialBack(self.descriptor.peer, self.channels, self.limits)
         self.server: RunningServer | None = None
         self.listen = ""
         """Listen address of this process's server, as ``HOST:PORT``."""
@@ -109,8 +105,6 @@ class LinkHub:
         """Loopback address with TLS of a server that has ``commands``. Relayed connections end here: commands need no proof of a key."""
         self.own_listeners: list[tuple[str, int]] | None = []
         """The IP addresses and ports at which this account calls without a key; ``None`` = everybody does, as with ``--insecure``."""
-        self._table = table
-        self._events = events
         self._links: dict[PeerId, Link] = {}
         self._dials: dict[PeerId, _DialAttempt] = {}
         self._incarnations: dict[PeerId, Incarnation] = {}
@@ -209,7 +203,7 @@ class LinkHub:
             del self._dials[peer]
             dial.done.set()
             if peer not in self._links:
-                self._events.link_down(peer, "; ".join(reasons) or "it has no address that can be reached from here")
+                self.events.link_down(peer, "; ".join(reasons) or "it has no address that can be reached from here")
 
     async def _open(self, dial: _DialAttempt, peer: PeerId, address: str) -> Link | None:
         """Do the dialing side's handshake, and return the new link; ``None`` if the attempt was superseded. Raises :class:`DCNRError`."""
@@ -426,8 +420,8 @@ class LinkHub:
             nonce=nonce,
             dialled=dialled,
             stream=stream,
-            table=self._table,
-            events=self._events,
+            table=self.table,
+            events=self.events,
             limits=self.limits,
             ended=self._down,
             first=first,
@@ -449,7 +443,7 @@ class LinkHub:
         if begun is not None and begun.expiry is not None:
             begun.expiry.cancel()
         self._previous[link.remote.peer] = link.nonce
-        self._events.link_up(link.remote.peer, link.remote.incarnation, link.remote.role, address)
+        self.events.link_up(link.remote.peer, link.remote.incarnation, link.remote.role, address)
 
     def _down(self, link: Link, reason: str, tell: bool) -> None:
         if link.flooded:
@@ -463,7 +457,7 @@ class LinkHub:
                     link.begun.expiry = loop.call_later(
                         self.limits.begun_kept_s, self._forget, link.remote.peer, link.begun
                     )
-                self._events.link_down(link.remote.peer, reason, link.reason_code)
+                self.events.link_down(link.remote.peer, reason, link.reason_code)
 
     def _forget(self, peer: PeerId, begun: PartialTensor) -> None:
         """Drop a partly received tensor whose sender has not reconnected in time."""

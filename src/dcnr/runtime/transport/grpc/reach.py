@@ -6,7 +6,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import InitVar, dataclass, replace
 
 import psutil
 
@@ -44,6 +44,7 @@ class _RelayState:
     pause_s: float
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Reach:
     """Keeps this process reachable and its announced addresses current. The server of ``hub`` must already listen at ``server``.
 
@@ -51,30 +52,23 @@ class Reach:
     ``hub.descriptor`` has new addresses. Without ``map_port``, the router is not asked.
     """
 
-    def __init__(
-        self,
-        *,
-        hub: LinkHub,
-        server: str,
-        orchestrators: Callable[[], Sequence[str]],
-        report: Callable[[ReachabilityVerdict], None],
-        announce: Callable[[], None],
-        map_port: MapPort | None = None,
-        only_confirmed: bool,
-    ) -> None:
+    hub: LinkHub
+    server: InitVar[str]
+    orchestrators: Callable[[], Sequence[str]]
+    report: Callable[[ReachabilityVerdict], None]
+    announce: Callable[[], None]
+    map_port: MapPort | None = None
+    only_confirmed: InitVar[bool]
+
+    def __post_init__(self, server: str, only_confirmed: bool) -> None:
         host, _, port = server.rpartition(":")
-        self._hub = hub
-        self._limits = hub.limits
-        self._server = hub.loopback or f"{_LOOPBACK.get(host, host)}:{port}"
+        self._limits = self.hub.limits
+        self._server = self.hub.loopback or f"{_LOOPBACK.get(host, host)}:{port}"
         """Address of this process's own server, where relayed connections end."""
-        self._orchestrators = orchestrators
-        self._report = report
-        self._announce = announce
-        self._map_port = map_port
         self._facts = ReachabilityFacts(
-            peer=hub.descriptor.peer,
+            peer=self.hub.descriptor.peer,
             port=int(port),
-            configured=hub.descriptor.addresses,
+            configured=self.hub.descriptor.addresses,
             only_confirmed=only_confirmed,
         )
         self._relays: dict[str, _RelayState] = {}
@@ -106,7 +100,7 @@ class Reach:
                 await self._check([orchestrator])
                 # Other orchestrators and the router are asked while this one already knows enough.
                 self._check_at = 0.0
-                self._hub.descriptor = replace(self._hub.descriptor, addresses=self._addresses)
+                self.hub.descriptor = replace(self.hub.descriptor, addresses=self._addresses)
                 self._begun.set()
 
     def check_again(self) -> None:
@@ -130,7 +124,7 @@ class Reach:
                         self._publish()
                     if machine != _own_addresses() or loop.time() >= self._check_at:
                         machine = _own_addresses()
-                        await self._check(self._orchestrators())
+                        await self._check(self.orchestrators())
                         self._publish()
                 await wait_for_event(self._changed, self._pause_s())
         finally:
@@ -154,14 +148,14 @@ class Reach:
         facts = await self._ask(facts, orchestrators, ports)
         near = next((answer.near for answer in facts.behind_router if answer.near), "")
         now = asyncio.get_running_loop().time()
-        if self._map_port is not None and near and self._begun.is_set() and now >= self._map_at:
+        if self.map_port is not None and near and self._begun.is_set() and now >= self._map_at:
             self._map_at = now + self._limits.port_mapping_interval_s
-            mapping = await self._map_port(near, facts.port)
+            mapping = await self.map_port(near, facts.port)
             facts = replace(facts, mapping=mapping)
             if mapping.port and not facts.direct:
                 facts = await self._ask(facts, orchestrators, [mapping.port])
         self._facts = facts
-        self._hub.tunnels.networks = facts.networks
+        self.hub.tunnels.networks = facts.networks
         await self._use_relays()
 
     async def _ask(
@@ -172,7 +166,7 @@ class Reach:
         self._check_at = math.inf  # A check that is requested meanwhile follows this one.
         answers: list[DialBackResult] = []
         problem = "no orchestrator has answered yet"
-        attempts = (ask(self._hub.channels, address, facts.peer, ports, self._limits) for address in asked)
+        attempts = (ask(self.hub.channels, address, facts.peer, ports, self._limits) for address in asked)
         for address, result in zip(asked, await asyncio.gather(*attempts, return_exceptions=True), strict=True):
             if isinstance(result, DialBackResult):
                 answers.append(result)
@@ -229,7 +223,7 @@ class Reach:
             self._changed.set()
 
         try:
-            await self._hub.tunnels.attach(address, self._facts.peer, self._server, ready)
+            await self.hub.tunnels.attach(address, self._facts.peer, self._server, ready)
             relay.reason = "it has ended the connection"
         except DCNRError as error:
             relay.reason = str(error)
@@ -251,10 +245,10 @@ class Reach:
             if self._verdict is None or verdict.state != self._verdict.state:
                 logger.info("%s: %s", verdict.state, verdict.reason)
             self._verdict = verdict
-            self._report(verdict)
-        if addresses != self._hub.descriptor.addresses:
-            self._hub.descriptor = replace(self._hub.descriptor, addresses=addresses)
-            self._announce()
+            self.report(verdict)
+        if addresses != self.hub.descriptor.addresses:
+            self.hub.descriptor = replace(self.hub.descriptor, addresses=addresses)
+            self.announce()
 
 
 def _own_addresses() -> frozenset[str]:
