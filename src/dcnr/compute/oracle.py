@@ -10,7 +10,7 @@ import logging
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Protocol
 
 import numpy as np
@@ -129,20 +129,10 @@ class Trainer:
     def step(self) -> StepResult:
         """Train one step."""
         step, recipe = self.steps_done + 1, self.recipe
-        batch = [
-            self._take(
-                self._rows,
-                microbatch_rows(
-                    step=step,
-                    microbatch=microbatch,
-                    batch_size=recipe.batch_size,
-                    rows=recipe.rows,
-                    total=self._rows.total,
-                    seed=recipe.seed,
-                ),
-            )
-            for microbatch in range(recipe.microbatches)
-        ]
+        rows_of = partial(
+            microbatch_rows, batch_size=recipe.batch_size, rows=recipe.rows, total=self._rows.total, seed=recipe.seed
+        )
+        batch = [self._take(self._rows, rows_of(step=step, microbatch=index)) for index in range(recipe.microbatches)]
         valid = self._valid(batch)
         losses = []
         activations: dict[str, list[float]] = {}

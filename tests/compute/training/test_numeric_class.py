@@ -18,13 +18,13 @@ def measured() -> tuple[str, tuple[str, ...], float]:
 def test_another_bit_of_a_kernel_is_another_class(
     monkeypatch: pytest.MonkeyPatch, measured: tuple[str, tuple[str, ...], float]
 ) -> None:
-    fixed = numeric_class._fixed
+    fixed = numeric_class.probe_input
 
     def shifted(name, *arguments, **named):  # type: ignore[no-untyped-def]
         value = fixed(name, *arguments, **named)
         return value.nextafter(value + 1) if name == "shift" else value
 
-    monkeypatch.setattr(numeric_class, "_fixed", shifted)
+    monkeypatch.setattr(numeric_class, "probe_input", shifted)
     assert numeric_class.measure(1)[0] != measured[0]
 
 

@@ -26,7 +26,7 @@ from dcnr.model.packed_base import packed_rewrites, packed_vnodes, served_form
 
 @dataclass(eq=False)
 class FrozenBase:
-    """The weights of some or all frozen VNodes of ``network``. Loading raises :class:`ComputeError` if they are unusable."""
+    """The weights of some or all frozen VNodes of ``model``. Loading raises :class:`ComputeError` if they are unusable."""
 
     model: Model
     matrices: dict[str, Matrix] = field(default_factory=dict)
@@ -34,11 +34,10 @@ class FrozenBase:
     others: dict[str, NDArray] = field(default_factory=dict)
     """Gains, biases and learned positions, by ``<node id>.<name>``."""
 
-    precision: str = field(init=False)
-    """The weight format of the matrices."""
-
-    def __post_init__(self) -> None:
-        self.precision = precision_for(self.model, INT8)
+    @property
+    def precision(self) -> str:
+        """The weight format of the matrices."""
+        return precision_for(self.model, INT8)
 
     @staticmethod
     def mapped(written: Model, model: Model, files: Mapping[VNodeId, str], most_bytes: float = math.inf) -> FrozenBase:

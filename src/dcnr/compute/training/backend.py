@@ -78,9 +78,4 @@ def contiguous_strides(shape: Sequence[int]) -> tuple[int, ...]:
 
 def from_array(array: Any) -> Tensor:
     """Copy a numpy array into memory that torch allocated, because numpy's has another alignment."""
-    tensor = torch.empty(array.shape, dtype=NAMES_OF_NUMPY[array.dtype.name])
-    tensor.copy_(torch.from_numpy(array))
-    return tensor
-
-
-NAMES_OF_NUMPY: dict[str, torch.dtype] = {name: dtype for name, dtype in DTYPES.items() if name != "bfloat16"}
+    return torch.empty(array.shape, dtype=DTYPES[array.dtype.name]).copy_(torch.from_numpy(array))

@@ -18,6 +18,7 @@ from torch.nn import functional
 
 from dcnr.compute.library import angles
 from dcnr.compute.training import optimizers
+from dcnr.compute.training.backend import NAMES
 from dcnr.compute.training.random_tensors import normal
 from dcnr.ids import VNodeId
 
@@ -28,15 +29,14 @@ _HEADS, _LENGTH = 6, 37
 def library_results() -> Iterator[tuple[str, Tensor]]:
     """Yields the name and the result of each test."""
     for dtype in (torch.float32, torch.float64, torch.bfloat16):
-        precision = str(dtype).removeprefix("torch.")
         for name, (function, *shapes) in _FUNCTIONS.items():
             inputs = [_fixed(f"input {index}", shape, dtype).requires_grad_() for index, shape in enumerate(shapes)]
             output = function(*inputs)
             gradients = torch.autograd.grad(output, inputs, _fixed("gradient", tuple(output.shape), dtype))
-            yield f"{name} with gradients {precision}", torch.cat([each.flatten() for each in (output, *gradients)])
+            yield f"{name} with gradients {NAMES[dtype]}", torch.cat([each.flatten() for each in (output, *gradients)])
     for dtype in (torch.float32, torch.float64):
         for name, make in _OPTIMIZERS.items():
-            yield f"{name} {str(dtype).removeprefix('torch.')}", _optimized(make, dtype)
+            yield f"{name} {NAMES[dtype]}", _optimized(make, dtype)
     yield "rope angles", torch.cat(angles(300, 46, 1e4, 1.0, "linear", 0, torch.float64))
     rows = _fixed("rows", (_ROWS, _COLUMNS), torch.float32)
     yield "row norms", torch.linalg.vector_norm(rows, dim=1, dtype=torch.float64)
@@ -45,8 +45,12 @@ def library_results() -> Iterator[tuple[str, Tensor]]:
     yield "python math", torch.tensor(scalars, dtype=torch.float64)
 
 
-def _fixed(name: str, shape: tuple[int, ...], dtype: torch.dtype) -> Tensor:
-    return normal(seed=0, vnode=VNodeId("numeric class"), parameter=name, shape=shape, std=1.5, dtype=dtype)
+def probe_input(name: str, shape: tuple[int, ...], dtype: torch.dtype, std: float = 1.0) -> Tensor:
+    """Returns normal values for a test kernel of the numeric class, which depend only on the arguments."""
+    return normal(seed=0, vnode=VNodeId("numeric class"), parameter=name, shape=shape, std=std, dtype=dtype)
+
+
+_fixed = partial(probe_input, std=1.5)
 
 
 def _also_strided(function: Callable[[Tensor], Tensor]) -> Callable[[Tensor], Tensor]:

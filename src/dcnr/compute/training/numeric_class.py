@@ -18,11 +18,10 @@ from torch.nn import functional
 from dcnr.base.limits import WINDOWS_FACT
 from dcnr.compute.training import optimizers
 from dcnr.compute.training import portable as portable_kernels
-from dcnr.compute.training.backend import view
-from dcnr.compute.training.library_probes import library_results
-from dcnr.compute.training.random_tensors import normal
+from dcnr.compute.training.backend import NAMES
+from dcnr.compute.training.library_probes import library_results, probe_input
 from dcnr.compute.training.speed import GFLOPS_SIZE, gflops
-from dcnr.ids import VNodeId
+from dcnr.compute.training.tensors import view
 from dcnr.model.io import node_packages
 
 _ROWS, _LENGTH, _DIM, _HEADS, _CLASSES = 2, 128, 256, 4, 512
@@ -109,49 +108,40 @@ def _results() -> Iterator[tuple[str, Tensor]]:
     """Yields the named outputs and gradients of training's operations on fixed inputs, whose hash is part of the numeric class."""
     for dtype in (torch.float32, torch.float64):
         yield from _block(dtype)
-        yield f"adamw {_name(dtype)}", _adamw_step(dtype)
+        yield f"adamw {NAMES[dtype]}", _adamw_step(dtype)
     # Its optimizer computes in float32.
     yield from _block(torch.bfloat16)
-    left, right = _fixed("left", (_DIM, _DIM), torch.float32), _fixed("right", (_DIM, _DIM), torch.float32)
     # Muon orthogonalises in bf16.
-    yield "product bfloat16", left.bfloat16() @ right.bfloat16()
-    yield (
-        "sum and product bfloat16",
-        torch.addmm(left.bfloat16(), left.bfloat16(), right.bfloat16().T, beta=0.5, alpha=2.0),
-    )
+    left, right = (probe_input(name, (_DIM, _DIM), torch.float32).bfloat16() for name in ("left", "right"))
+    yield "product bfloat16", left @ right
+    yield "sum and product bfloat16", torch.addmm(left, left, right.T, beta=0.5, alpha=2.0)
 
 
 def _more_results() -> Iterator[tuple[str, Tensor]]:
     """Yields further results in which CPUs may differ: elementwise functions, and matmul shapes with specialized kernels."""
     for dtype in (torch.float32, torch.float64):
-        source = _fixed("left", (_DIM, _DIM), dtype)
+        source = probe_input("left", (_DIM, _DIM), dtype)
         for name in ("cos", "exp", "sigmoid", "sin", "tanh"):
-            yield f"{name} {_name(dtype)}", getattr(torch, name)(source)
+            yield f"{name} {NAMES[dtype]}", getattr(torch, name)(source)
         for name in ("log", "rsqrt", "sqrt"):
-            yield f"{name} {_name(dtype)}", getattr(torch, name)(source.abs() + 0.1)
-        yield f"silu {_name(dtype)}", functional.silu(source)
-        yield f"softmax {_name(dtype)}", torch.softmax(source, dim=-1)
-        yield f"logsumexp {_name(dtype)}", torch.logsumexp(source, dim=-1)
-        yield f"rms_norm {_name(dtype)}", functional.rms_norm(source, (_DIM,))
-        yield f"sum {_name(dtype)}", source.sum(dim=0)
-        yield f"linear of one row {_name(dtype)}", functional.linear(source[:1], source)
-        yield f"small product {_name(dtype)}", source[:64, :32].contiguous() @ source[:32, :48].contiguous()
-        yield f"odd product {_name(dtype)}", source[:33, :255].contiguous() @ source[:255, :17].contiguous()
-
-
-def _name(dtype: torch.dtype) -> str:
-    return str(dtype).removeprefix("torch.")
-
-
-def _fixed(name: str, shape: tuple[int, ...], dtype: torch.dtype, std: float = 1.0) -> Tensor:
-    return normal(seed=0, vnode=VNodeId("numeric class"), parameter=name, shape=shape, std=std, dtype=dtype)
+            yield f"{name} {NAMES[dtype]}", getattr(torch, name)(source.abs() + 0.1)
+        yield f"silu {NAMES[dtype]}", functional.silu(source)
+        yield f"softmax {NAMES[dtype]}", torch.softmax(source, dim=-1)
+        yield f"logsumexp {NAMES[dtype]}", torch.logsumexp(source, dim=-1)
+        yield f"rms_norm {NAMES[dtype]}", functional.rms_norm(source, (_DIM,))
+        yield f"sum {NAMES[dtype]}", source.sum(dim=0)
+        yield f"linear of one row {NAMES[dtype]}", functional.linear(source[:1], source)
+        yield f"small product {NAMES[dtype]}", source[:64, :32].contiguous() @ source[:32, :48].contiguous()
+        yield f"odd product {NAMES[dtype]}", source[:33, :255].contiguous() @ source[:255, :17].contiguous()
 
 
 def _block(dtype: torch.dtype) -> Iterator[tuple[str, Tensor]]:
     """Yields the named outputs and gradients of a small transformer block on fixed inputs, to fingerprint this machine's kernels."""
+    inputs: dict[str, Tensor] = {}
 
     def fixed(name: str, *shape: int, std: float = 0.05) -> Tensor:
-        return _fixed(name, shape, dtype, std).requires_grad_()
+        inputs[name] = probe_input(name, shape, dtype, std).requires_grad_()
+        return inputs[name]
 
     source = fixed("source", _ROWS, _LENGTH, _DIM, std=1.0)
     gain, shift = fixed("gain", _DIM), fixed("shift", _DIM)
@@ -168,32 +158,21 @@ def _block(dtype: torch.dtype) -> Iterator[tuple[str, Tensor]]:
     targets = torch.arange(logits.shape[0]) % _CLASSES
     loss = functional.cross_entropy(logits, targets, reduction="sum")
     outputs = {"layer_norm": normed, "attention": mixed, "gelu": hidden, "linear": logits, "cross_entropy": loss}
-    inputs = {
-        "source": source,
-        "gain": gain,
-        "shift": shift,
-        "q": q,
-        "k": k,
-        "v": v,
-        "up": up,
-        "bias": bias,
-        "down": down,
-    }
     for name, tensor in outputs.items():
-        yield f"{name} {_name(dtype)}", tensor
+        yield f"{name} {NAMES[dtype]}", tensor
     for name, tensor in zip(inputs, torch.autograd.grad(loss, tuple(inputs.values())), strict=True):
-        yield f"gradient of {name} {_name(dtype)}", tensor
+        yield f"gradient of {name} {NAMES[dtype]}", tensor
 
 
 def _adamw_step(dtype: torch.dtype) -> Tensor:
-    parameter = _fixed("parameter", (_DIM, _DIM), dtype)
+    parameter = probe_input("parameter", (_DIM, _DIM), dtype)
     optimizer = torch.optim.AdamW([parameter], lr=1e-3, fused=True)
     for step in range(2):
-        parameter.grad = _fixed(f"gradient{step}", (_DIM, _DIM), dtype)
+        parameter.grad = probe_input(f"gradient{step}", (_DIM, _DIM), dtype)
         optimizers.step(optimizer)
     return parameter
 
 
 def _gflops() -> float:
-    left, right = (_fixed(name, (GFLOPS_SIZE, GFLOPS_SIZE), torch.float32) for name in ("left", "right"))
+    left, right = (probe_input(name, (GFLOPS_SIZE, GFLOPS_SIZE), torch.float32) for name in ("left", "right"))
     return gflops(lambda: left @ right)

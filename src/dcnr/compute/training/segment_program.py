@@ -107,14 +107,11 @@ class SegmentProgram:
         costs = {model.definition.costs[index].node_id: position for position, index in enumerate(segment.costs)}
         self._weights = tuple(model.definition.costs[index].weight for index in segment.costs)
         self._needs_grad = frozenset(segment.grads_out)
-        self._dtypes = tuple(
-            model.vnodes[edge.source].outputs[edge.source_slot].dtype
-            for edge in (model.definition.edges[index] for index in segment.in_edges)
-        )
         arriving = (model.definition.edges[index] for index in segment.in_edges)
-        shapes = (model.vnodes[edge.source].outputs[edge.source_slot].shape for edge in arriving)
+        specs = [model.vnodes[edge.source].outputs[edge.source_slot] for edge in arriving]
+        self._dtypes = tuple(spec.dtype for spec in specs)
         self._sequences = (
-            *(place for place, shape in enumerate(shapes) if shape[:1] == model.definition.inputs[0].shape),
+            *(place for place, spec in enumerate(specs) if spec.shape[:1] == model.definition.inputs[0].shape),
             *range(first_input, self._first_target),
         )
         """Positions of the inputs that are sequences, which in a trimmed microbatch must all have the same length. Tokens come last."""
@@ -324,9 +321,8 @@ class SegmentProgram:
             # The message alone may say little, such as only a missing key.
             detail = str(error) if isinstance(error, TENSOR_ERRORS) else f"{type(error).__name__}: {error}"
             if call.cost is not None and "out of bounds" in detail:
-                detail = (
-                    f"{detail.rstrip('.')}. Classes are integers from 0, and the model must have an output for each"
-                )
+                advice = "Classes are integers from 0, and the model must have an output for each"
+                detail = f"{detail.rstrip('.')}. {advice}"
             raise ComputeError(f"VNode {context.vnode}: {detail}", context.vnode) from error
 
     def backward(

@@ -90,7 +90,7 @@ class VNodeState:
         self._quantized: dict[int, QuantizedGradients] = {}
         """The quantized accumulator behind each step's total gradient, from which the next scales are chosen."""
         self._optimizer: OptimizerStep | None = None
-        self._objects: list[weakref.ref[StateObject]] = []
+        self._objects = weakref.WeakSet[StateObject]()
         """Copy-on-write snapshots that still share this state's memory."""
         self._metrics = tuple(metric for metric in model.metrics.get(vnode, ()) if metric.type != "activation_rms")
         if self.scales:
@@ -196,9 +196,8 @@ class VNodeState:
     @contextmanager
     def _changing(self) -> Iterator[None]:
         """Context for changing the tensors in place. With a delay they get new memory first, because microbatches may be reading the old."""
-        for known in self._objects:
-            if (used := known()) is not None:
-                used.detach()
+        for snapshot in self._objects:
+            snapshot.detach()
         self._objects.clear()
         self.published = []
         for key in [key for key in self._tensors if key.startswith(EARLIER)]:
@@ -281,7 +280,7 @@ class VNodeState:
     def state_object(self) -> StateObject:
         """Returns a copy-on-write snapshot of the current state, which later optimizer steps do not change."""
         made = StateObject(self._tensors)
-        self._objects = [*(known for known in self._objects if known() is not None), weakref.ref(made)]
+        self._objects.add(made)
         return made
 
     def to_bytes(self) -> bytes:
