@@ -83,10 +83,8 @@ def decoded(data: bytes, label: str = "", errors: str = "strict") -> tuple[str, 
             raise InvalidData(
                 f"line {line}: {undecodable(error.object[error.start])}", reason_code="file_encoding"
             ) from error
-        text, note = (
-            data.decode(encoding, "replace"),
-            f"some of its bytes are not {encoding.upper()}, and were replaced",
-        )
+        text = data.decode(encoding, "replace")
+        note = f"some of its bytes are not {encoding.upper()}, and were replaced"
     if errors == "strict" and text.count("\0") > 1 + len(text) / _CHARACTERS_PER_NUL:
         raise InvalidData("it is no text, or its encoding is unknown: save it as UTF-8", reason_code="file_encoding")
     return text.removeprefix("\ufeff"), note

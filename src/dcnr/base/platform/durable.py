@@ -9,9 +9,7 @@ import os
 import re
 import secrets
 import sys
-from collections.abc import (
-    Iterator,
-)
+from collections.abc import Iterator
 from functools import partial
 from io import BufferedRandom
 from pathlib import Path

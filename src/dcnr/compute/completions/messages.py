@@ -34,12 +34,10 @@ class ChatInput:
     prefix: tuple[int, ...]
 
     async def prompt(self, model: LanguageModel) -> Prompt:
-        prompt, continued = (
-            await model.conversation(self.messages, self.variables),
-            self.variables["continue_final_message"],
-        )
+        prompt = await model.conversation(self.messages, self.variables)
+        continued = bool(self.variables["continue_final_message"])
         thinking = self.variables.get("enable_thinking") is not False or not has_thinking_switch(model.chat_template)
-        return replace(prompt, tokens=self.prefix + prompt.tokens, continued=bool(continued), thinking=thinking)
+        return replace(prompt, tokens=self.prefix + prompt.tokens, continued=continued, thinking=thinking)
 
 
 async def read_conversation(fields: Fields, model: LanguageModel, *, any_length: bool = False) -> Prompt:
@@ -72,9 +70,8 @@ async def read_chat_input(
         variables["tools"] = tools
     if not any_length:
         texts = (one["content"] + str(one.get("tool_calls", "")) for one in messages)
-        check_length(
-            name, fewest_tokens(model, sum(map(len, texts)) + len(str(variables.get("tools", "")))), model.context
-        )
+        characters = sum(map(len, texts)) + len(str(variables.get("tools", "")))
+        check_length(name, fewest_tokens(model, characters), model.context)
     # Without a template, the prompt has these tokens already.
     prefix = model.tokenizer.prefix if fields.flag("add_special_tokens") and model.chat_template else ()
     return ChatInput(joined_system_messages(messages), variables, prefix)
@@ -107,9 +104,8 @@ def _nearest_effort(effort: str, template: str) -> str:
     check = re.search(r"reasoning_effort not in [(\[]([^)\]]*)", template)
     accepted = re.findall(r"\w+", check[1]) if check and effort != "none" else []
     rank = _REASONING_EFFORTS.index(effort)
-    return next(
-        (one for one in (*_REASONING_EFFORTS[rank:], *_REASONING_EFFORTS[rank:0:-1]) if one in accepted), effort
-    )
+    nearest_first = (*_REASONING_EFFORTS[rank:], *_REASONING_EFFORTS[rank:0:-1])
+    return next((candidate for candidate in nearest_first if candidate in accepted), effort)
 
 
 def _add_item(messages: list[Message], item: Fields, *, with_calls: bool) -> None:
@@ -117,9 +113,8 @@ def _add_item(messages: list[Message], item: Fields, *, with_calls: bool) -> Non
     kind = item.text("type", "message")
     last = messages[-1] if messages and messages[-1]["role"] == "assistant" else {}
     if kind == "reasoning":
-        messages.append(
-            {"role": "assistant", "content": "", **dict.fromkeys(REASONING_KEYS, _read_text(item, "content"))}
-        )
+        reasoning = dict.fromkeys(REASONING_KEYS, _read_text(item, "content"))
+        messages.append({"role": "assistant", "content": "", **reasoning})
         return
     if kind in _CALLS:
         message, field = {"role": "assistant", "content": "", "tool_calls": [read_call(item, "call_id")]}, "type"

@@ -8,9 +8,7 @@ from typing import Any
 from dcnr.compute.completions.fields import Fields
 from dcnr.compute.completions.ports import LanguageModel
 from dcnr.compute.inference.validation import TOO_LONG
-from dcnr.errors import (
-    UsageError,
-)
+from dcnr.errors import UsageError
 
 _TOKEN_CHARACTERS_LEAST = 32
 """Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""

@@ -46,9 +46,8 @@ def _read_format(fields: Fields, limits: Limits) -> dict[str, Schema]:
     details = details_of(fields, kind)
     if not isinstance(details.get("schema"), dict):
         raise details.wrong("schema", "a JSON schema as an object")
-    return {
-        details.path("schema"): prepared(details.mapping("schema", "a JSON schema"), details.path("schema"), limits)
-    }
+    place = details.path("schema")
+    return {place: prepared(details.mapping("schema", "a JSON schema"), place, limits)}
 
 
 def _arguments_schema(tool: Tool, limits: Limits) -> Schema:
@@ -61,12 +60,10 @@ def _arguments_schema(tool: Tool, limits: Limits) -> Schema:
     if tool.strict and given.get("type", "object") != "object":
         raise refusal(tool.field, ("type",), 'expected "object", because arguments are a JSON object')
     schema = {key: value for key, value in given.items() if key != "nullable"} | _OBJECT
+    if tool.strict:
+        return prepared(schema, tool.field, limits)
     # Keywords that are left out may name further properties, so it is closed before.
-    return (
-        prepared(schema, tool.field, limits)
-        if tool.strict
-        else loosened(closed(schema, arguments=True), tool.field, limits)
-    )
+    return loosened(closed(schema, arguments=True), tool.field, limits)
 
 
 async def read_structure(
@@ -115,12 +112,8 @@ def _read_structure(
             call_required=mode != "auto",
             parallel_calls=mode != "named" and fields.flag("parallel_tool_calls", True),
         )
-    if (
-        not thinking
-        and (output.call_required or output.schema is not None)
-        and output.reasoning
-        and output.reasoning[0]
-    ):
+    is_forced = output.call_required or output.schema is not None
+    if is_forced and not thinking and output.reasoning and output.reasoning[0]:
         output = replace(output, reasoning=None)
     grammar = grammar_of(output, model.tokenizer.special) if schemas or 0 < len(chosen) < len(offered) else ""
     return Structure(output=output, schemas=schemas, grammar=grammar, tools=chosen)
@@ -169,11 +162,8 @@ def _call_format(
         return calls or PLAIN_CALL
     if calls is None:
         known = ", ".join(one.name for one in CALL_FORMATS)
-        why = (
-            f"writes tool calls in none of these formats: {known}"
-            if reads_tools(model.chat_template)
-            else "has no tools"
-        )
+        unknown_format = f"writes tool calls in none of these formats: {known}"
+        why = unknown_format if reads_tools(model.chat_template) else "has no tools"
         raise fields.refused(
             "tool_choice",
             f'"auto" needs a model that can choose a tool, but this model\'s chat template {why}. Use "required", name a function, or '

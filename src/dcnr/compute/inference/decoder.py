@@ -120,11 +120,8 @@ class Decoder:
         """Bytes of KV cache per token."""
         tokens = slots * (self.context + PAGE) if kv_tokens is None else kv_tokens
         self.kv_cache = KVCache(slots=slots, context=self.context, tokens=tokens, position_bytes=self.position_bytes)
-        sparse = (
-            any(CATALOGUE[info.node.type].active_share(info.settings) < 1 for info in infos)
-            and self.backend.target is not None
-        )
-        self.max_tokens = _SPARSE_TOKENS if sparse else MAX_TOKENS
+        sparse = any(CATALOGUE[info.node.type].active_share(info.settings) < 1 for info in infos)
+        self.max_tokens = _SPARSE_TOKENS if sparse and self.backend.target is not None else MAX_TOKENS
         """Number of tokens that are computed together."""
         compiler = Compiler(
             backend=self.backend,
@@ -234,10 +231,8 @@ class Decoder:
         """
         wanted = range(len(rows)) if logits_rows is None or self.leaving else logits_rows
         shapes = [(len(rows), *buffer.shape[1:]) for buffer in self._inputs]
-        if [value.shape for value in entering] != shapes:
-            raise ComputeError(
-                f"expected activations of the shapes {shapes}, found {[value.shape for value in entering]}"
-            )
+        if (found := [value.shape for value in entering]) != shapes:
+            raise ComputeError(f"expected activations of the shapes {shapes}, found {found}")
         if any(a >= b for a, b in itertools.pairwise((-1, *wanted, len(rows)))):
             raise ComputeError(f"expected logits for ascending rows below {len(rows)}")
         owners = [adapters.get(slot, 0) if adapters else 0 for slot, _, _ in rows]

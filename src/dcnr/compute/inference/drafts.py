@@ -52,9 +52,8 @@ class RowCosts:
     def _update(self) -> None:
         for rows in range(2, len(self.by_rows)):
             measured = (self.by_rows[fewer] * ratio for fewer, ratio in self._samples[rows])
-            assumed = self.by_rows[rows - 1] + max(
-                _PRIOR_ROW_COST, _OPTIMISM * (self.by_rows[rows - 1] - 1) / (rows - 1)
-            )
+            previous = self.by_rows[rows - 1]
+            assumed = previous + max(_PRIOR_ROW_COST, _OPTIMISM * (previous - 1) / (rows - 1))
             costs = sorted((assumed, *measured))
             self.by_rows[rows] = max(costs[(len(costs) - 1) // 2], 1.0)
 

@@ -104,13 +104,10 @@ class _EncoderCompiler:
         """The result of the latest attention, before its output projection."""
         self._normalized = aligned(self.state.shape, np.float32)
         size = self._head_dim = file.config.dim // file.config.heads
-        self.ropes = {
-            theta: (
-                RopeTable(Rope(size, theta, 1.0, "linear", 0, size // 2)),
-                aligned((self._rows, 2, size // 2), np.float32),
-            )
-            for theta in set(file.config.rope_thetas)
-        }
+        self.ropes: dict[float, tuple[RopeTable, NDArray]] = {}
+        for theta in set(file.config.rope_thetas):
+            table = RopeTable(Rope(size, theta, 1.0, "linear", 0, size // 2))
+            self.ropes[theta] = table, aligned((self._rows, 2, size // 2), np.float32)
 
     def call(self, kernel: Kernel, **arguments: NDArray | float) -> None:
         self._calls.append(kernel.bind(self._target, **arguments))

@@ -36,7 +36,6 @@ _RECENT_REQUESTS = 32
 class _Request:
     id: int
     ask: Ask
-    replica: int
     resample: int
     matcher: GrammarMatcher | None
     lookup: PromptLookup | None
@@ -219,7 +218,7 @@ class Engine:
         )
         lookup = PromptLookup(ask.prompt) if self._can_draft and not ask.no_drafts and not resample else None
         self.requests[seq] = _Request(
-            id=id, ask=ask, replica=replica, resample=resample, matcher=matcher, lookup=lookup, is_cut=max_len > room
+            id=id, ask=ask, resample=resample, matcher=matcher, lookup=lookup, is_cut=max_len > room
         )
         self._stalled = False
         return True
@@ -300,7 +299,6 @@ class Engine:
             return b""
 
     def _batch(self, scheduled: SchedulerOutput) -> Batch:
-        running = ((slot.number, self.requests[seq].replica) for seq, slot in self.scheduler.running.items())
         return Batch(
             frees=scheduled.frees,
             copies=[copy.encode() for copy in scheduled.copies],
@@ -308,7 +306,7 @@ class Engine:
             wanted=[row.row for row in scheduled.logits],
             queries=[self._query(row) for row in scheduled.logits],
             requests=[self.requests[row.seq].id for row in scheduled.logits],
-            replicas={slot: replica for slot, replica in running if replica},
+            replicas={slot.number: seq.replica for seq, slot in self.scheduler.running.items() if seq.replica},
         )
 
     def _query(self, row: LogitsRow) -> TokenQuery:

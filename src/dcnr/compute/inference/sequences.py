@@ -68,9 +68,7 @@ class SlotCopy(NamedTuple):
 
     def encode(self) -> tuple[int, ...]:
         """The form in a batch. It has no fourth entry without ``state``."""
-        if self.state is None:
-            return self.source, self.target, self.length
-        return self.source, self.target, self.length, self.state
+        return self[:3] if self.state is None else (*self[:3], self.state)
 
 
 @dataclass(slots=True)

@@ -43,11 +43,8 @@ def find_backend(precision: str, threads: int, target: str = NATIVE) -> Backend:
     except (DCNRError, RuntimeError) as error:
         return Backend(target=None, threads=threads, fallback=str(error))
     except (AttributeError, TypeError) as error:
-        return Backend(
-            target=None,
-            threads=threads,
-            fallback=f"this version of llvmlite does not fit ({error}): {extra_command('light')}",
-        )
+        reason = f"this version of llvmlite does not fit ({error}): {extra_command('light')}"
+        return Backend(target=None, threads=threads, fallback=reason)
 
 
 def backend_for(model: Model, backend: Backend) -> Backend:

@@ -61,13 +61,11 @@ class StoredWeights(Mapping[str, Parameter]):
             adapted = trained.adapters[vnode].adapted if vnode in trained.adapters else ()
             for spec in () if vnode in adapters else info.parameters:
                 as_floats = self._read_merged if spec.name in adapted else self._read
-                whole = _LazyRows(
-                    spec.shape, partial(self._read_stored if spec.tensor_type else as_floats, vnode, spec)
-                )
+                read = self._read_stored if spec.tensor_type else as_floats
+                whole = _LazyRows(spec.shape, partial(read, vnode, spec))
                 for node, rows in as_nodes(trained, vnode, spec, whole, _LazyRows.part):
-                    self._parameters[f"{node}.{spec.name}"] = (
-                        Typed(spec.tensor_type, rows.shape, rows) if spec.tensor_type else rows
-                    )
+                    key = f"{node}.{spec.name}"
+                    self._parameters[key] = Typed(spec.tensor_type, rows.shape, rows) if spec.tensor_type else rows
 
     def __getitem__(self, key: str) -> Parameter:
         return self._parameters[key]

@@ -112,11 +112,8 @@ class OutputParser:
         output, reasoning, content = self._output, "", ""
         if output.reasoning and self._state == "start":
             if self._begins(output.reasoning[0]):
-                self._held, self._state, self._strip = (
-                    self._held.lstrip()[len(output.reasoning[0]) :],
-                    "reasoning",
-                    True,
-                )
+                self._held = self._held.lstrip().removeprefix(output.reasoning[0])
+                self._state, self._strip = "reasoning", True
             elif last or not self._may_begin(output.reasoning[0]):
                 self._state = "answer"
         if output.reasoning and self._state == "reasoning":
@@ -130,9 +127,8 @@ class OutputParser:
                 self._state = "content"
         if self._state == "content":
             # A marker within structured content is part of a JSON string.
-            content, found = self._take_until(
-                output.calls.begin if output.calls and output.schema is None else "", last
-            )
+            marker = output.calls.begin if output.calls and output.schema is None else ""
+            content, found = self._take_until(marker, last)
             if found:
                 self._state = "calls"
         if self._state == "calls" and last:

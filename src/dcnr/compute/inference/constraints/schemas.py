@@ -158,9 +158,8 @@ def with_null(schema: Schema, _: Path) -> Schema:
 def _unenforced(schema: Schema) -> str:
     """Why llguidance would let through a value that violates this subschema's own keywords; '' = it would not."""
     required, least = schema.get("required"), schema.get("minProperties")
-    if isinstance(least, int | float) and least > 1 + (
-        len(set(map(str, required))) if isinstance(required, list) else 0
-    ):
+    required_count = len(set(map(str, required))) if isinstance(required, list) else 0
+    if isinstance(least, int | float) and least > 1 + required_count:
         return (
             "minProperties is only supported up to one more than the required properties, because other keys may repeat"
         )
@@ -221,10 +220,9 @@ def closed(schema: Schema, *, arguments: bool = False) -> Schema:
         listed, required = inner.get("properties"), inner.get("required", [])
         if not (isinstance(listed, dict) and isinstance(required, list) and (listed or (arguments and not path))):
             return inner
-        complete = listed.keys() >= set(map(str, required)) and inner.keys().isdisjoint(
-            {"minProperties", "propertyNames"}
-        )
-        return {**inner, "additionalProperties": inner.get("additionalProperties", False)} if complete else inner
+        if set(map(str, required)) - listed.keys() or inner.keys() & {"minProperties", "propertyNames"}:
+            return inner
+        return {**inner, "additionalProperties": inner.get("additionalProperties", False)}
 
     result: Schema = transform(schema, change)
     return schema if intersections else result

@@ -280,7 +280,7 @@ class GpuEngine:
             progress = GpuRequest(request.ask, seq.token_ids[len(request.ask.prompt) :])
             if not suits_gpu(progress.remaining(), self._max_model_len):
                 turn.extend(now, _why_cpu(request.ask))
-            running[request.id] = _Request(GpuRequest(progress.remaining()), request.matcher, request.replica)
+            running[request.id] = _Request(GpuRequest(progress.remaining()), request.matcher, seq.replica)
         if turn.lasts(now, return_s):
             self._off = GpuState(status=turn.reason)
             return False

@@ -459,7 +459,7 @@ class EngineLoop:
             scheduler = engine.scheduler
             queued = (engine.requests[seq].id for seq in scheduler.queue())
             places |= {id: place for place, id in enumerate(queued, 1) if id not in self._audits}
-            counts.update((request.replica, seq in scheduler.running) for seq, request in engine.requests.items())
+            counts.update((seq.replica, seq in scheduler.running) for seq in engine.requests)
             backlog += scheduler.backlog()
         self._places = places
         if self._gpu:
