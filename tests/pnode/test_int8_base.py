@@ -192,7 +192,7 @@ def test_a_replica_stays_ready_with_a_smaller_cache_and_orchestrators_count_as_t
 
     def offered(session, reserved):
         heartbeat = lab.heartbeat()
-        capabilities = lab.machine._hosts._capabilities
+        capabilities = lab.machine._hosts.capabilities
         node = Node(descriptor=None, capabilities=capabilities, pulse=None, reserved=reserved, packed=heartbeat.packed)
         node.servings, node.foreign_bytes = heartbeat.servings, heartbeat.servings[0].reserved_bytes
         return Roster.__new__(Roster).free_bytes(node, session, model.network)

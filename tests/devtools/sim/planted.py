@@ -321,7 +321,7 @@ PLANTED = (
     _bug(
         "sessions on one PNode count their transfers each for itself",
         TICKETS,
-        "            ids=self._ids,\n",
+        "            ids=self.ids,\n",
         "            ids=Ids(),\n",
         "ClientView", "NoException", "BoundedConserved", "LiveAndCalm", "VersionRule", "Oracle", "CheckpointAtomic",
     ),
@@ -401,7 +401,7 @@ PLANTED = (
     _bug(
         "what is kept for others is never dropped",
         TICKETS,
-        "self._out.append(Discard(session=session, keep=message.keep, guarded=True))",
+        "self.out.append(Discard(session=session, keep=message.keep, guarded=True))",
         "pass",
         "ShelfBounded",
         occasion=o.marks_are_frequent,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from dcnr.ids import SessionId
@@ -36,46 +36,38 @@ class ProcessListener(Protocol):
         ...
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ModelProcess:
     """The worker process while it is assigned to one session: the version of its weights, and the tasks that it runs."""
 
-    def __init__(
-        self,
-        session: SessionId,
-        *,
-        updates: bool,
-        delay: int,
-        cut: GroupPartition | None,
-        worker: int,
-        processes: ModelProcessManager,
-    ) -> None:
-        """``updates``: the process also holds the optimizer state. ``delay`` is the recipe's. ``cut`` is set if a group holds the model."""
-        self.cut = cut
-        self.worker = worker
-        self.gpu_lanes = 0
-        """Number of microbatches in flight that keep the GPU busy; 0 = it is not used."""
-        self.gpu_failure = ""
-        self.session = session
-        self.updates = updates
-        self.delay = delay
-        self.version = ""
-        """Version hash of the loaded weights; '' = none are loaded."""
-        self.earlier = ""
-        """Version hash of the weights for the next step's gradients. With the one-step delay, these are older than the newest."""
-        self.step = -1
-        """The step whose optimizer step produced the loaded weights."""
-        self.columns: tuple[str, ...] = ()
-        """Dataset columns that a microbatch needs."""
-        self.ended = False
-        self._processes = processes
-        self.computing = 0
-        """Number of submitted microbatches that have not returned."""
-        self._changing = 0.0
-        """While the worker process changes its weights, the last step whose microbatches that aborts (inf = all); otherwise 0."""
+    session: SessionId
+    updates: bool
+    """Whether the process also holds the optimizer state."""
+    delay: int
+    cut: GroupPartition | None
+    """Partition of the model, if a group holds it."""
+    worker: int
+    processes: ModelProcessManager
+    gpu_lanes: int = 0
+    """Number of microbatches in flight that keep the GPU busy; 0 = it is not used."""
+    gpu_failure: str = ""
+    version: str = ""
+    """Version hash of the loaded weights; '' = none are loaded."""
+    earlier: str = ""
+    """Version hash of the weights for the next step's gradients. With the one-step delay, these are older than the newest."""
+    step: int = -1
+    """The step whose optimizer step produced the loaded weights."""
+    columns: tuple[str, ...] = ()
+    """Dataset columns that a microbatch needs."""
+    ended: bool = False
+    computing: int = 0
+    """Number of submitted microbatches that have not returned."""
+    _changing: float = 0.0
+    """While the worker process changes its weights, the last step whose microbatches that aborts (inf = all); otherwise 0."""
 
     def run(self, task: tasks.Task) -> Asked[Any]:
         """Returns an awaitable for a task's result. A failure ends the process, except that the result of ``AddSlices`` and ``CompareSums`` is then the reason."""
-        return Asked(lambda then: self._processes.submit(self, task, then))
+        return Asked(lambda then: self.processes.submit(self, task, then))
 
     def has_capacity(self, threads: int) -> bool:
         """Whether another microbatch may be submitted. One more than ``threads`` is queued, so that no thread waits for the event loop."""
@@ -100,7 +92,7 @@ class ModelProcess:
         """Records the newly loaded weights, and notifies the listeners. ``earlier`` is given after ``Open``."""
         self.earlier = (earlier or self.version) if self.delay else version
         self.version, self.step, self._changing = version, step, 0
-        for user in self._processes.users:
+        for user in self.processes.users:
             user.process_changed(self)
 
     def over(self, step: int) -> bool:
@@ -154,7 +146,7 @@ class ModelProcessManager:
         """Assigns the worker process to a session, whose first task must be ``Open``. The previous session loses its state."""
         before, worker = self.current, self.worker_of(numeric_class)
         process = self.current = ModelProcess(
-            session, updates=updates, delay=delay, cut=cut, worker=worker, processes=self
+            session=session, updates=updates, delay=delay, cut=cut, worker=worker, processes=self
         )
         process.gpu_failure = self._gpu_failure.get(session, "")
         # Microbatches do not wait for other tasks, so one of another session could begin after the model of this one is open.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Hashable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 
 from dcnr.base.limits import Limits
@@ -45,59 +45,43 @@ from dcnr.protocol.session.record import Record
 from dcnr.protocol.session.release import release_in
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Hosts(dict[SessionId, Host]):
     """This PNode's hosts, by session. It creates and drops them, and asks for their memory. Effects are appended to ``out``."""
 
-    def __init__(
-        self,
-        *,
-        peer: PeerId,
-        incarnation: Incarnation,
-        capabilities: m.Capabilities,
-        limits: Limits,
-        out: list[Effect],
-        ids: Ids,
-        sign: Sign | None,
-        worker: ComputeQueue,
-        links: LinkManager,
-        fence: Fence,
-        authority: Authority,
-        flows: Flows,
-        processes: ModelProcessManager,
-        memory: PNodeMemory,
-    ) -> None:
-        super().__init__()
-        self._processes = processes
-        self._flows = flows
+    peer: PeerId
+    incarnation: Incarnation
+    capabilities: m.Capabilities
+    limits: Limits
+    out: list[Effect]
+    ids: Ids
+    sign: Sign | None
+    worker: ComputeQueue
+    links: LinkManager
+    fence: Fence
+    authority: Authority
+    flows: Flows
+    processes: ModelProcessManager
+    memory: PNodeMemory
+
+    def __post_init__(self) -> None:
         self.now = Instant(0.0)
         self.retired: list[Host] = []
         """Dropped hosts whose compute tasks have not returned."""
         self.expiry: dict[SessionId, Instant] = {}
         """Expiry time, by session, of an unused temporary host, or of the files that are kept for audits of a session that has left."""
-        self._peer = peer
-        self._incarnation = incarnation
-        self._capabilities = capabilities
-        self._limits = limits
-        self._out = out
-        self._ids = ids
-        self._sign = sign
-        self._worker = worker
-        self._links = links
-        self._fence = fence
-        self._authority = authority
         self._networks: dict[tuple[NetworkId, tuple[str, ...], Pairs], Model] = {}
         self._replicas_held: dict[SessionId, Epoch] = {}
         """Sessions for which this PNode is a replica holder, each with the epoch of the owner that requested it."""
         self._former: dict[SessionId, SnapshotWriter] = {}
         """Snapshots of audited sessions that have left. If one returns, its new host must not delete those that audits still need."""
-        self.memory = memory
         self.contributors: ContributorSessions | None = None
         self.reserve_disk: Callable[[SessionId, int], str] = lambda session, size_bytes: ""
         """Reserves bytes in the home for a session. Returns why the disk limit has no room for them, or ''."""
 
     def commanded(self, peer: PeerId, session: SessionId, epoch: Epoch, instance: int | None = None) -> Host | None:
         """Returns the accepted host that a command is for, if any. Answers a command of an older epoch with ``StaleEpoch``."""
-        if self._fence.refuses(peer, session, epoch):
+        if self.fence.refuses(peer, session, epoch):
             return None
         host = self.get(session)
         if host is None or not host.accepted or host.epoch != epoch:
@@ -133,7 +117,7 @@ class Hosts(dict[SessionId, Host]):
         )
         if host.model.int8_base:
             # Training has the room for its evaluations from the start, so that they shrink no cache.
-            headroom_bytes = self._limits.pnode_overhead_bytes + host.headroom_bytes
+            headroom_bytes = self.limits.pnode_overhead_bytes + host.headroom_bytes
             demand = replace(demand, headroom_bytes=headroom_bytes, in_headroom=host.serving)
         return mapping(demand, host.packed)
 
@@ -165,7 +149,7 @@ class Hosts(dict[SessionId, Host]):
 
     async def take(self, peer: PeerId, tickets: m.Tickets) -> None:
         """Accepts a ticket when the fence is written and the previous host's tasks have returned, or refuses it with a reason."""
-        if self._fence.refuses(peer, tickets.session, tickets.epoch):
+        if self.fence.refuses(peer, tickets.session, tickets.epoch):
             return
         old = self.get(tickets.session)
         if old is not None:
@@ -199,8 +183,8 @@ class Hosts(dict[SessionId, Host]):
         self.expiry.pop(tickets.session, None)
         self._former.pop(tickets.session, None)
         for neighbour in tickets.neighbours:
-            if neighbour.peer != self._peer:
-                self._links.know(neighbour)
+            if neighbour.peer != self.peer:
+                self.links.know(neighbour)
         if host.temporary:
             self._accept_ready()
             return
@@ -212,11 +196,11 @@ class Hosts(dict[SessionId, Host]):
             self._accept_ready()
         else:
             self.drop(host)
-            self._out.append(Emit(kind="fence_not_written", data={"session": tickets.session, "reason": reason}))
+            self.out.append(Emit(kind="fence_not_written", data={"session": tickets.session, "reason": reason}))
             self._answer(peer, tickets, f"its home folder cannot be written: {reason}")
 
     def _raise_fence(self, session: SessionId, epoch: Epoch, owner: PeerId, instance: int) -> Asked[str | None]:
-        return self._fence.raise_to(session, epoch, owner, instance, self._authority.key(session))
+        return self.fence.raise_to(session, epoch, owner, instance, self.authority.key(session))
 
     def _build(self, tickets: m.Tickets) -> Host:
         for name in (tickets.session, tickets.trained or tickets.session):
@@ -228,30 +212,30 @@ class Hosts(dict[SessionId, Host]):
             if state.sha256 and not is_sha256(state.sha256):
                 raise ValueError(f"{state.sha256!r} is not a sha256")
         record = Record.from_bytes(tickets.record)
-        if reason := self._authority.forbids(tickets.network, record.dataset):
+        if reason := self.authority.forbids(tickets.network, record.dataset):
             raise Refused(reason)
         model = self._network(tickets, record)
-        if model.int8_base and self._processes.int8_failure:
-            raise Refused(self._processes.int8_failure)
-        if lacks_torch(model, self._capabilities):
+        if model.int8_base and self.processes.int8_failure:
+            raise Refused(self.processes.int8_failure)
+        if lacks_torch(model, self.capabilities):
             raise Refused(NO_TORCH)
         # The only place where the PNode chooses between data-parallel and pipeline-parallel training.
-        kind = partial(UpdaterHost, processes=self._processes) if tickets.contributed else PipelineHost
+        kind = partial(UpdaterHost, processes=self.processes) if tickets.contributed else PipelineHost
         host: Host = kind(
             tickets=tickets,
             model=model,
             spare_bytes=self.memory.activation_bytes,
             recipe=record.recipe,
-            me=self._peer,
-            incarnation=self._incarnation,
-            ids=self._ids,
-            limits=self._limits,
-            out=self._out,
-            sign=self._sign,
-            numeric_class=INT8_CLASS if model.int8_base else self._capabilities.numeric_class,
+            me=self.peer,
+            incarnation=self.incarnation,
+            ids=self.ids,
+            limits=self.limits,
+            out=self.out,
+            sign=self.sign,
+            numeric_class=INT8_CLASS if model.int8_base else self.capabilities.numeric_class,
             order=None if tickets.serving else record.order,
             from_release=bool(release_in(record.init)),
-            flows=Flows(beside=self._flows),
+            flows=Flows(beside=self.flows),
         )
         host.reserved_bytes, host.headroom_bytes = host.needed_bytes(), host.evaluation_bytes()
         return host
@@ -319,23 +303,23 @@ class Hosts(dict[SessionId, Host]):
             reason_code=reason_code,
             missing_bytes=missing,
         )
-        self._out.append(Send(peer=peer, message=answer))
+        self.out.append(Send(peer=peer, message=answer))
 
     # --- a new owner ----------------------------------------------------------------------------------------
 
     async def adopt(self, peer: PeerId, message: m.Adopt) -> None:
         """Fences out the previous owner of a session, and reports the state of its host to the new one."""
         session, epoch = message.session, message.epoch
-        if self._fence.refuses(peer, session, epoch):
+        if self.fence.refuses(peer, session, epoch):
             return
         if reason := _no_acquire(message):
-            self._out.append(Emit(kind="unexpected_message", data={"peer": peer, "message": "Adopt", "reason": reason}))
+            self.out.append(Emit(kind="unexpected_message", data={"peer": peer, "message": "Adopt", "reason": reason}))
             return
-        host, fence = self.get(session), self._fence.get(session)
+        host, fence = self.get(session), self.fence.get(session)
         if host is None or not host.accepted or host.epoch != epoch:
             instance = fence.instance if fence else 0
             failed = await self._raise_fence(session, epoch, message.owner, instance) is not None
-            if failed or self._fence.is_stale(session, epoch):
+            if failed or self.fence.is_stale(session, epoch):
                 return  # The owner will retry, or a newer owner asks.
             host = self.get(session)
         if host is not None and not host.accepted and host.epoch == epoch:
@@ -344,13 +328,13 @@ class Hosts(dict[SessionId, Host]):
             self.drop(host)  # No owner knows of this host yet: the new one sends its own tickets.
             host = None
         if host is None:
-            self._out.append(Send(peer=peer, message=m.Adopted(session=session, epoch=epoch, instance=Instance(0))))
+            self.out.append(Send(peer=peer, message=m.Adopted(session=session, epoch=epoch, instance=Instance(0))))
         else:
             host.adopt(message)
 
     def void(self, orchestrators: Collection[str]) -> None:
         """Forgets the epochs and drops the hosts of orchestrators that have left the charter. ``orchestrators`` are the remaining keys."""
-        for session in dict.fromkeys((*self._fence.void(orchestrators), *self._authority.void(orchestrators))):
+        for session in dict.fromkeys((*self.fence.void(orchestrators), *self.authority.void(orchestrators))):
             self._replicas_held.pop(session, None)
             if (host := self.get(session)) is not None:
                 self.drop(host)
@@ -359,17 +343,17 @@ class Hosts(dict[SessionId, Host]):
 
     async def withdraw(self, peer: PeerId, message: m.Withdraw) -> None:
         session, epoch = message.session, message.epoch
-        if self._fence.refuses(peer, session, epoch):
+        if self.fence.refuses(peer, session, epoch):
             return
-        host, fence = self.get(session), self._fence.get(session)
+        host, fence = self.get(session), self.fence.get(session)
         if host is not None and host.instance < message.before:
             self.drop(host)
         if message.forget_snapshots and fence is not None and session not in self:
             # The session has ended: delete its snapshots, also those of an earlier host.
-            self._out += [Discard(session=session, keep=()), Settle(session=session)]
+            self.out += [Discard(session=session, keep=()), Settle(session=session)]
         if message.forget_snapshots and _is_name(session):
             self._replicas_held.pop(session, None)
-            self._out += [
+            self.out += [
                 Admit(session=session, token=""),
                 Discard(session=session, keep=(), guarded=True),
                 Discard(session=shared(session), keep=()),
@@ -378,17 +362,17 @@ class Hosts(dict[SessionId, Host]):
         instance = fence.instance if fence is not None and epoch > fence.epoch else None
         if instance is not None and await self._raise_fence(session, epoch, peer, instance) is not None:
             return  # The owner will retry.
-        self._out.append(Send(peer=peer, message=m.Withdrawn(session=session, epoch=epoch, before=message.before)))
+        self.out.append(Send(peer=peer, message=m.Withdrawn(session=session, epoch=epoch, before=message.before)))
 
     def newest(self, session: SessionId) -> int:
         """The index of the newest entry of a session's log that this PNode has heard of."""
-        fence = self._fence.get(session)
+        fence = self.fence.get(session)
         return max(self._replicas_held.get(session, 0), 0 if fence is None else max(fence.epoch, fence.instance))
 
     def purge(self, session: SessionId) -> None:
         """Deletes all files of a session that is not hosted here, and accepts no more of them. Its fence stays."""
         self._replicas_held.pop(session, None)
-        self._out += [
+        self.out += [
             Admit(session=session, token=""),
             Discard(session=session, keep=()),
             Discard(session=session, keep=(), guarded=True),
@@ -414,14 +398,14 @@ class Hosts(dict[SessionId, Host]):
                 self.drop(self[session])
             else:
                 self._former.pop(session, None)
-                self._out.append(Settle(session=session))
+                self.out.append(Settle(session=session))
 
     def drop(self, host: Host) -> None:
         host.retire()
         del self[host.session]
         self.expiry.pop(host.session, None)
         if host.receipts.wanted and not host.temporary:  # Its last steps may still be audited.
-            self.expiry[host.session] = Instant(self.now + self._limits.retained_s)
+            self.expiry[host.session] = Instant(self.now + self.limits.retained_s)
             self._former[host.session] = host.snapshots
         self.retired.append(host)
         self.release_retired()
@@ -439,7 +423,7 @@ class Hosts(dict[SessionId, Host]):
 
     def release_retired(self) -> None:
         """Releases the memory of the dropped hosts that have no running task."""
-        busy = self._worker.busy()
+        busy = self.worker.busy()
         done = [host for host in self.retired if host not in busy]
         self.retired = [host for host in self.retired if host in busy]
         for host in done:
@@ -452,23 +436,19 @@ class Hosts(dict[SessionId, Host]):
     def hold_replicas(self, peer: PeerId, message: m.Guard) -> None:
         """Becomes a replica holder of the session's peer snapshots, unless the request comes from an older owner."""
         session, epoch = message.session, message.epoch
-        if (
-            peer not in self._links.orchestrators()
-            or not _is_name(session)
-            or self._fence.refuses(peer, session, epoch)
-        ):
+        if peer not in self.links.orchestrators() or not _is_name(session) or self.fence.refuses(peer, session, epoch):
             return
         if epoch >= self._replicas_held.get(session, epoch):
             self._replicas_held[session] = epoch
-            self._out.append(Admit(session=session, token=message.token))
+            self.out.append(Admit(session=session, token=message.token))
 
     def peer_snapshot_complete(self, peer: PeerId, message: m.Marked) -> None:
         """Handles a complete peer snapshot: deletes the older replicas and the host's own older states."""
         session, epoch = message.session, message.epoch
-        if peer not in self._links.orchestrators() or self._fence.refuses(peer, session, epoch):
+        if peer not in self.links.orchestrators() or self.fence.refuses(peer, session, epoch):
             return
         if self._replicas_held.get(session) == epoch:
-            self._out.append(Discard(session=session, keep=message.keep, guarded=True))
+            self.out.append(Discard(session=session, keep=message.keep, guarded=True))
         if (host := self.commanded(peer, session, epoch)) is not None:
             host.obey(peer, message)
 

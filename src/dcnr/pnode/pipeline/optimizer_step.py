@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from dcnr.ids import VNodeId
 from dcnr.model.model import Segment
@@ -15,22 +16,17 @@ from dcnr.pnode.jobs import CONTROL
 from dcnr.protocol import messages as m
 
 
+@dataclass(eq=False, repr=False)
 class OptimizerStep:
     """Runs a VNode's optimizer step when its gradients are accumulated and the clipping factor has arrived, then calls ``updated``."""
 
-    def __init__(
-        self,
-        host: Assignment,
-        receipts: Receipts,
-        snapshots: SnapshotWriter,
-        anomalies: AnomalyDetector,
-        updated: Callable[[], None],
-    ) -> None:
-        self._host = host
-        self._receipts = receipts
-        self._snapshots = snapshots
-        self._anomalies = anomalies
-        self._updated = updated
+    host: Assignment
+    receipts: Receipts
+    snapshots: SnapshotWriter
+    anomalies: AnomalyDetector
+    updated: Callable[[], None]
+
+    def __post_init__(self) -> None:
         self._finished: dict[int, set[int]] = {}
         """By step, the stage's segments that have finished all microbatches. A VNode's optimizer step waits for all that use it."""
         self._summarised: dict[int, set[VNodeId]] = {}
@@ -42,7 +38,7 @@ class OptimizerStep:
 
         Segments without a backward pass count too, because they must have read the old weights.
         """
-        host, finished = self._host, self._finished.setdefault(step, set())
+        host, finished = self.host, self._finished.setdefault(step, set())
         finished.add(segment.index)
         ready = [
             v
@@ -60,7 +56,7 @@ class OptimizerStep:
 
     async def _summarise(self, step: int, vnodes: list[VNodeId]) -> None:
         """Reports the gradient norms to the owner, which computes the global clipping factor from them."""
-        host = self._host
+        host = self.host
         result: tasks.Summarized = await host.compute(
             CONTROL,
             step,
@@ -69,7 +65,7 @@ class OptimizerStep:
             lambda: tasks.Summarize(model=host.model, states=host.handles(vnodes), step=step),
         )
         self._summarised.setdefault(step, set()).update(vnodes)
-        self._receipts.summarized(step, result.summaries)
+        self.receipts.summarized(step, result.summaries)
         summaries = tuple(
             m.StepSummary(vnode=v, grad_sq=square, finite=finite) for v, square, finite in result.summaries
         )
@@ -84,12 +80,12 @@ class OptimizerStep:
 
     def _update_summarised(self, step: int) -> None:
         summarised = self._summarised.pop(step, set())
-        if ready := [v for v in self._host.states if v in summarised]:
-            self._host.flows.start(self._update(step, ready, self.scales[step]))
+        if ready := [v for v in self.host.states if v in summarised]:
+            self.host.flows.start(self._update(step, ready, self.scales[step]))
 
     async def _update(self, step: int, vnodes: list[VNodeId], scale: float) -> None:
-        host = self._host
-        await self._snapshots.wait_for_copies(vnodes)
+        host = self.host
+        await self.snapshots.wait_for_copies(vnodes)
         result: tasks.UpdateDone = await host.compute(
             CONTROL,
             step,
@@ -101,12 +97,12 @@ class OptimizerStep:
                 states=host.handles(vnodes),
                 step=step,
                 grad_scale=scale,
-                hashes=self._receipts.wanted,
+                hashes=self.receipts.wanted,
             ),
         )
         for v in vnodes:
             host.states[v].version = step
-        self._receipts.updated(step, scale, result.hashes, result.not_finite)
+        self.receipts.updated(step, scale, result.hashes, result.not_finite)
         host.report(
             step,
             m.Updated(
@@ -119,10 +115,10 @@ class OptimizerStep:
                 metrics=result.metrics,
             ),
         )
-        if step == self._snapshots.newest_step():
-            self._anomalies.keep(step)
-        self._snapshots.updated(step, [v for v in vnodes if v not in result.not_finite])
-        self._updated()
+        if step == self.snapshots.newest_step():
+            self.anomalies.keep(step)
+        self.snapshots.updated(step, [v for v in vnodes if v not in result.not_finite])
+        self.updated()
 
     def committed(self, step: int) -> None:
         """Drops the clipping factors up to ``step``, which the manifest of the committed checkpoint now holds."""

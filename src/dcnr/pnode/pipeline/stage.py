@@ -56,38 +56,32 @@ class InFlightMicrobatch:
     columns: dict[str, TensorRef] | None = None
 
 
+@dataclass(eq=False, repr=False)
 class StageScheduler:
     """Runs the forward and backward passes of one pipeline stage, and routes their results to the next segment, local or remote."""
 
-    def __init__(
-        self,
-        host: Assignment,
-        outbox: Outbox,
-        optimizer_step: OptimizerStep,
-        receipts: Receipts,
-        anomalies: AnomalyDetector,
-        evidence: EvidenceUploader,
-        comparisons: TensorComparer,
-    ) -> None:
-        self._host = host
-        self._outbox = outbox
-        self._optimizer_step = optimizer_step
-        self._receipts = receipts
-        self._anomalies = anomalies
-        self._evidence = evidence
-        self._comparisons = comparisons
+    host: Assignment
+    outbox: Outbox
+    optimizer_step: OptimizerStep
+    receipts: Receipts
+    anomalies: AnomalyDetector
+    evidence: EvidenceUploader
+    comparisons: TensorComparer
+
+    def __post_init__(self) -> None:
         self._microbatches: dict[tuple[int, int], InFlightMicrobatch] = {}
         self._forwards: dict[tuple[int, int], int] = {}
         """Number of finished forward passes by (step, segment), which shows when a segment without a backward pass has ended a step."""
         self._next_backward: dict[int, tuple[int, int]] = {}
         self._seen: dict[FrameKey, str | None] = {}
+        host = self.host
         self._begins_with_updates = host.tickets.batched and begins_with_updates(
             host.model, host.all_segments, host.recipe, host.limits
         )
 
     def too_many(self, step: int, microbatch: int) -> str:
         """Returns why this microbatch would exceed the window of microbatches in flight; '' = it would not."""
-        window = self._host.tickets.window
+        window = self.host.tickets.window
         if (step, microbatch) in self._microbatches or len(self._microbatches) < window:
             return ""
         return f"more than {window} microbatches are open"
@@ -96,7 +90,7 @@ class StageScheduler:
         key = (step, microbatch)
         in_flight = self._microbatches.get(key)
         if in_flight is None:
-            in_flight = InFlightMicrobatch(parts={index: SegmentPass() for index in self._host.segments})
+            in_flight = InFlightMicrobatch(parts={index: SegmentPass() for index in self.host.segments})
             self._microbatches[key] = in_flight
         return in_flight
 
@@ -111,14 +105,14 @@ class StageScheduler:
         assert work.opened is not None
         names = tuple(t.column for t in work.opened.inline) if work.opened.inline else work.opened.rows[0].columns
         work.columns = dict(zip(names, tensors, strict=True))
-        self._receipts.opened(work.opened, work.columns)
+        self.receipts.opened(work.opened, work.columns)
         for tensor in tensors:
-            self._evidence.entered(step, tensor)
+            self.evidence.entered(step, tensor)
         self._run(step, microbatch)
 
     def status(self, frame: m.TensorFrame) -> tuple[FrameStatus, str]:
         """Decides from its header how to answer an incoming activation or gradient. ``ACCEPTED`` = it is needed and fits into memory."""
-        host, forward = self._host, frame.direction is Direction.FORWARD
+        host, forward = self.host, frame.direction is Direction.FORWARD
         segment = (host.enters if forward else host.leaves).get(frame.edge)
         if segment is None or segment.index not in host.segments:
             return FrameStatus.REFUSED, f"edge {frame.edge} does not end here"
@@ -153,12 +147,12 @@ class StageScheduler:
 
     def _forgotten_before(self) -> int:
         """Returns the step before which all incoming tensors have been consumed, so that any that arrives now is a duplicate."""
-        return self._host.reports.newest_step - self._host.tickets.window - 1
+        return self.host.reports.newest_step - self.host.tickets.window - 1
 
     def sender(self, frame: m.TensorFrame) -> PeerId:
         """The PNode that hosts the other end of a frame's edge."""
-        other = (self._host.leaves if frame.direction is Direction.FORWARD else self._host.enters)[frame.edge]
-        return self._outbox.successor(PeerId(other.host))
+        other = (self.host.leaves if frame.direction is Direction.FORWARD else self.host.enters)[frame.edge]
+        return self.outbox.successor(PeerId(other.host))
 
     def diverges(self, frame: m.TensorFrame) -> bool:
         """Whether an activation or gradient has arrived before for the same edge and microbatch, but with other bytes."""
@@ -167,30 +161,30 @@ class StageScheduler:
 
     def arrived(self, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef) -> None:
         """Takes an activation or gradient from another PNode, and the reference to it."""
-        self._receipts.received((edge, direction), step, microbatch, tensor)
-        self._evidence.entered(step, tensor)
+        self.receipts.received((edge, direction), step, microbatch, tensor)
+        self.evidence.entered(step, tensor)
         self._deliver(edge, direction, step, microbatch, tensor)
 
     def _deliver(self, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef) -> None:
         self._seen[(edge, direction, step, microbatch)] = tensor.digest
-        segment = (self._host.enters if direction is Direction.FORWARD else self._host.leaves)[edge]
+        segment = (self.host.enters if direction is Direction.FORWARD else self.host.leaves)[edge]
         part = self._microbatch(step, microbatch).parts[segment.index]
         (part.inputs if direction is Direction.FORWARD else part.grads)[edge] = tensor
         self._run(step, microbatch)
 
     def _pass_on(self, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef) -> None:
         """Give a tensor to the segment at the other end of an edge, here or on a peer."""
-        host = self._host
+        host = self.host
         peer = PeerId((host.enters if direction is Direction.FORWARD else host.leaves)[edge].host)
         if peer == host.me:
             self._deliver(edge, direction, step, microbatch, tensor)
             return
-        self._receipts.sent((edge, direction), step, microbatch, tensor)
+        self.receipts.sent((edge, direction), step, microbatch, tensor)
         if host.auditing:
-            self._comparisons.sent((edge, direction), step, microbatch, tensor)
+            self.comparisons.sent((edge, direction), step, microbatch, tensor)
             host.out.append(Release(handles=(tensor.handle,)))
         else:
-            self._outbox.send(peer, edge, direction, step, microbatch, tensor)
+            self.outbox.send(peer, edge, direction, step, microbatch, tensor)
 
     # --- what runs ------------------------------------------------------------------------------------------
 
@@ -205,37 +199,32 @@ class StageScheduler:
         if work is None:
             return
         for index, part in work.parts.items():
-            segment = self._host.segments[index]
+            segment = self.host.segments[index]
             if not part.forward_queued:
                 if self._can_run_forward(step, work, segment, part):
-                    self._host.flows.start(self._forward(step, microbatch, work, segment, part))
+                    self.host.flows.start(self._forward(step, microbatch, work, segment, part))
             elif part.forward_done and self._can_run_backward(step, microbatch, segment, part):
-                self._host.flows.start(self._backward(step, microbatch, segment, part))
+                self.host.flows.start(self._backward(step, microbatch, segment, part))
 
     def _can_run_forward(self, step: int, work: InFlightMicrobatch, segment: Segment, part: SegmentPass) -> bool:
         if len(part.inputs) < len(segment.in_edges) or (segment.by_reference and work.columns is None):
             return False
         version = step - 1  # With a delay, that state has the weights for this step, too.
-        states = (self._host.states[vnode] for vnode in segment.states)
+        states = (self.host.states[vnode] for vnode in segment.states)
         return all(s.handle is not None and (not s.updates or s.version == version) for s in states)
 
     def _can_run_backward(self, step: int, microbatch: int, segment: Segment, part: SegmentPass) -> bool:
         """Whether a backward pass is ready. They run in microbatch order, so that gradient accumulation is deterministic."""
-        if (
-            not segment.backward
-            or part.backward_queued
-            or self._host.serving
-            or len(part.grads) < len(segment.grads_in)
-        ):
+        if not segment.backward or part.backward_queued or self.host.serving or len(part.grads) < len(segment.grads_in):
             return False
-        following = self._next_backward.get(segment.index, (self._host.tickets.base_step + 1, 0))
+        following = self._next_backward.get(segment.index, (self.host.tickets.base_step + 1, 0))
         return (step, microbatch) == following
 
     async def _forward(
         self, step: int, microbatch: int, work: InFlightMicrobatch, segment: Segment, part: SegmentPass
     ) -> None:
         part.forward_queued = True
-        host, definition = self._host, self._host.model.definition
+        host, definition = self.host, self.host.model.definition
         inputs = [part.inputs[edge] for edge in segment.in_edges]
         valid: tuple[int, ...] = ()
         if segment.by_reference:
@@ -251,7 +240,7 @@ class StageScheduler:
             for position, r in enumerate(host.tickets.results)
             if r.vnode in segment.vnodes
         )
-        watched = self._anomalies.among(segment.in_edges, Direction.FORWARD)
+        watched = self.anomalies.among(segment.in_edges, Direction.FORWARD)
         result: tasks.ForwardDone = await host.compute(
             FORWARD,
             step,
@@ -274,7 +263,7 @@ class StageScheduler:
                 spare_bytes=host.spare_bytes() if host.model.int8_base else 0,
             ),
         )
-        self._anomalies.measured(step, watched, result.measures)
+        self.anomalies.measured(step, watched, result.measures)
         part.forward_done = True
         part.saved = result.saved
         part.forward_s = result.seconds
@@ -284,7 +273,7 @@ class StageScheduler:
         correct = result.correct or ((),) * len(segment.costs)
         for cost, loss, counted in zip(segment.costs, result.losses, correct, strict=True):
             vnode = definition.costs[cost].node_id
-            self._receipts.loss(step, microbatch, vnode, loss)
+            self.receipts.loss(step, microbatch, vnode, loss)
             host.report(
                 step,
                 m.Loss(
@@ -299,7 +288,7 @@ class StageScheduler:
                 waits=True,
             )
         for (position, _), tensor in zip(outputs, result.results, strict=True):
-            self._outbox.send(host.owner, -1 - position, Direction.FORWARD, step, microbatch, tensor)
+            self.outbox.send(host.owner, -1 - position, Direction.FORWARD, step, microbatch, tensor)
         if not segment.backward or host.serving:
             self._close(step, microbatch, segment, part, 0.0)
         for edge, tensor in zip(segment.out_edges, result.outputs, strict=True):
@@ -309,15 +298,15 @@ class StageScheduler:
             self._forwards[key] = self._forwards.get(key, 0) + 1
             if self._forwards[key] == host.recipe.microbatches:
                 del self._forwards[key]
-                self._optimizer_step.segment_finished(step, segment)
-        self._receipts.sign_complete()
+                self.optimizer_step.segment_finished(step, segment)
+        self.receipts.sign_complete()
         self._run(step, microbatch)
 
     async def _backward(self, step: int, microbatch: int, segment: Segment, part: SegmentPass) -> None:
         part.backward_queued = True
-        host = self._host
+        host = self.host
         grads = tuple(part.grads[edge] for edge in segment.grads_in)
-        watched = self._anomalies.among(segment.grads_in, Direction.BACKWARD)
+        watched = self.anomalies.among(segment.grads_in, Direction.BACKWARD)
         result: tasks.BackwardDone = await host.compute(
             BACKWARD,
             step,
@@ -336,7 +325,7 @@ class StageScheduler:
                 measured=tuple(part.grads[edge] for edge, _ in watched),
             ),
         )
-        self._anomalies.measured(step, watched, result.measures)
+        self.anomalies.measured(step, watched, result.measures)
         part.grads = {}
         host.out.append(Release(handles=tuple(g.handle for g in grads)))
         last = microbatch + 1 == host.recipe.microbatches
@@ -346,15 +335,15 @@ class StageScheduler:
         for edge, tensor in zip(segment.grads_out, result.grads, strict=True):
             self._pass_on(edge, Direction.BACKWARD, step, microbatch, tensor)
         if last:
-            self._optimizer_step.segment_finished(step, segment)
-        self._receipts.sign_complete()
+            self.optimizer_step.segment_finished(step, segment)
+        self.receipts.sign_complete()
         self._run(*following)
 
     def _close(self, step: int, microbatch: int, segment: Segment, part: SegmentPass, backward_s: float) -> None:
         """Reports that a segment has finished a microbatch, and frees the microbatch after its last segment."""
-        host = self._host
+        host = self.host
         part.closed = True
-        self._receipts.closed(step)
+        self.receipts.closed(step)
         work = self._microbatches[(step, microbatch)]
         if all(p.closed for p in work.parts.values()):
             if work.columns:

@@ -7,7 +7,7 @@ import logging
 import os
 import sys
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -34,37 +34,34 @@ _INT8_LIMITS = replace(LIMITS, worker_result_s=LIMITS.worker_first_result_s)
 """The timeouts of the worker for an int8 base. One microbatch takes a second, and the next, a long one, many minutes."""
 
 
+@dataclass(eq=False, repr=False)
 class TrainingWorkers:
     """Creates the workers of a PNode's ``contributing_class`` and ``portable_class``, and for an int8 base. Their processes start when a
     session needs them."""
 
-    def __init__(
-        self,
-        options: PNodeOptions,
-        home: Path,
-        pack: Callable[[Any], bytes],
-        throttle: Throttle,
-        disk_bytes: Callable[[], int],
-    ) -> None:
-        """``pack`` serializes a task. ``disk_bytes`` returns what the home's disk limit leaves for packed weights."""
-        self._disk_bytes = disk_bytes
-        self._options, self._home, self._pack, self._throttle = options, home, pack, throttle
-        self._device = "cpu"
-        """The device of the workers; a GPU only after its self-test."""
+    options: PNodeOptions
+    home: Path
+    pack: Callable[[Any], bytes]
+    """Serializes a task."""
+    throttle: Throttle
+    disk_bytes: Callable[[], int]
+    """Returns what the home's disk limit leaves for packed weights."""
+    _device: str = "cpu"
+    """The device of the workers; a GPU only after its self-test."""
 
     def workers(self) -> tuple[ProcessWorker, ProcessWorker, ProcessWorker]:
         """Returns the workers in the order of :mod:`dcnr.pnode.data_parallel.worker_process`."""
-        first = self._worker(environment.FIRST_PORTABLE if self._options.portable else "best")
+        first = self._worker(environment.FIRST_PORTABLE if self.options.portable else "best")
         return first, self._worker(PORTABLE), self._throttled(self._start_int8, _INT8_LIMITS, has_gpu=False)
 
     def _start_int8(self) -> children.ChildProcess:
         # A new program, because the fork servers have loaded torch.
-        arguments = self._options.threads, INT8, self._home, self._disk_bytes()
+        arguments = self.options.threads, INT8, self.home, self.disk_bytes()
         return children.start(PROGRAM, arguments, os.environ | environment.variables(1))
 
     def _worker(self, kernels: str) -> ProcessWorker:
-        options, portable = self._options, kernels.startswith(PORTABLE)
-        arguments = [str(options.threads), kernels, str(self._home), self._device, str(options.gpu_memory_bytes)]
+        options, portable = self.options, kernels.startswith(PORTABLE)
+        arguments = [str(options.threads), kernels, str(self.home), self._device, str(options.gpu_memory_bytes)]
         process = PROGRAM, arguments, dict(os.environ) | environment.variables(1, portable=portable), sys.stderr
         # The fork server has loaded torch with the PNode's own kernels.
         alike = portable == options.portable
@@ -74,7 +71,7 @@ class TrainingWorkers:
     def _throttled(self, start: Callable[[], children.ChildProcess], limits: Limits, *, has_gpu: bool) -> ProcessWorker:
         """Returns a worker whose microbatches pause for inference requests. Its other tasks, such as sums and updates, do not: they are
         short, and other PNodes wait for them. Nor does a worker that drives a GPU or a group, which would lose it."""
-        throttle, computes_alone = self._throttle, not (has_gpu or self._options.lead)
+        throttle, computes_alone = self.throttle, not (has_gpu or self.options.lead)
 
         def pausable() -> bool:
             return computes_alone and worker.runs_only(tasks.Microbatch)
@@ -82,14 +79,14 @@ class TrainingWorkers:
         def paused() -> bool:
             return throttle.training_paused and pausable()
 
-        worker = ProcessWorker(lambda: throttle.track(start(), pausable), self._pack, tasks.unpack, limits, paused)
+        worker = ProcessWorker(lambda: throttle.track(start(), pausable), self.pack, tasks.unpack, limits, paused)
         return worker
 
     async def offered(self, own: Capabilities) -> Capabilities:
         """Adds to the capabilities of the PNode's process what its workers offer."""
         if not has_torch():  # Only the worker for an int8 base can run, and its class is known.
             return own
-        options, (first, second, _) = self._options, self.workers()
+        options, (first, second, _) = self.options, self.workers()
         single = tasks.Measured(numeric_class=own.numeric_class, class_facts=(), gflops=own.gflops)
 
         async def measure(worker: ProcessWorker, *, portable: bool, same: bool) -> tasks.Measured | None:
@@ -115,14 +112,14 @@ class TrainingWorkers:
         return own
 
     def _test_gpu(self) -> gpu.GpuReport | None:
-        options = self._options
-        remove(self._home / gpu.STATUS)
+        options = self.options
+        remove(self.home / gpu.STATUS)
         if not gpu.may_have_gpu(options.device):
             return None
         report = gpu.examine(options.device, options.gpu_memory_bytes)
         if (options.device == "auto" or options.gpu) and report.reason_code == "no_gpu":
             return None
-        report.save(self._home)
+        report.save(self.home)
         if report.failure:
             tell = options.tell or partial(logger.warning, "GPU: %s")
             tell(f"the GPU is not used, and the CPU computes: {report.failure}. `dcnr doctor` says more")
