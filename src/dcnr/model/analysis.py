@@ -99,10 +99,8 @@ def _annotate(checks: Validator, costs: tuple[CostSpec, ...], group: list[int], 
         metrics.setdefault(vnode, []).append(metric)
     vnodes: dict[VNodeId, VNodeInfo] = {}
     for position, node in enumerate(checks.nodes):
-        kind, settings = checks.kinds[position], checks.settings[position]
+        kind, settings = checks.kind_of(position), checks.settled(position)
         inputs, outputs = checks.input_specs[position], checks.output_specs[position]
-        assert kind is not None
-        assert settings is not None
         assert inputs is not None
         assert outputs is not None
         holder = checks.holder_of[position]

@@ -331,17 +331,13 @@ class Summary:
     @property
     def trained(self) -> int:
         """Number of trainable parameters: without frozen nodes, and nodes that reach no loss."""
-        trained = self.model.gradient_uses
-        infos = (info for info in self.model.vnodes.values() if info.node.id in trained)
-        return sum(p.elements for info in infos for p in info.parameters)
+        return sum(p.elements for info in self.model.vnodes.values() if info.trainable for p in info.parameters)
 
     def __str__(self) -> str:
         header = ("VNode", "type", "output shape", "parameters", "FLOPs/row", "group")
         rows: list[tuple[str, ...]] = [header]
-        total_flops = 0
         for vnode in self.model.order:
             info = self.model.vnodes[vnode]
-            total_flops += info.flops_per_row
             own = sum(p.elements for p in info.parameters)
             shown = f"{own:,}" if info.tied_to is None else f"{own:,} (+ {info.tied_to})"
             outputs = ", ".join(str(list(spec.shape)) for spec in info.outputs)
@@ -364,7 +360,7 @@ class Summary:
             ("parameters", self.model.shown_parameters()),
             ("trained", f"{self.trained:,}"),
             ("size of parameters", f"{size / 1024:,.1f} KiB"),
-            ("forward of one row", f"{total_flops:,} FLOPs"),
+            ("forward of one row", f"{sum(info.flops_per_row for info in infos):,} FLOPs"),
         )
         width = max(len(name) for name, _ in totals)
         return "\n".join([lines[0], rule, *lines[1:], rule, *(f"{name.ljust(width)}  {text}" for name, text in totals)])

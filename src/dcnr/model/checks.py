@@ -331,10 +331,8 @@ class Validator:
                     self.problem(node, f"found parameter {key!r} of VNode {other.id!r} too, expected another id")
 
     def _tensor_shape(self, position: int) -> list[int]:
-        kind, settings = self.kinds[position], self.settings[position]
-        assert kind is not None
-        assert settings is not None
-        return next(list(p.shape) for p in kind.parameters(settings) if p.name == kind.tensor)
+        kind = self.kind_of(position)
+        return next(list(p.shape) for p in kind.parameters(self.settled(position)) if p.name == kind.tensor)
 
     # --- shapes ---
 
@@ -399,14 +397,18 @@ class Validator:
 
     # --- results ---
 
+    def kind_of(self, position: int) -> NodeType:
+        kind = self.kinds[position]
+        assert kind is not None
+        return kind
+
     def settled(self, position: int) -> Settings:
         settings = self.settings[position]
         assert settings is not None
         return settings
 
     def held(self, position: int) -> tuple[ParameterSpec, ...]:
-        kind = self.kinds[position]
-        assert kind is not None
+        kind = self.kind_of(position)
         all_of_them = kind.parameters(self.settled(position))
         if self.holder_of[position] is None:
             return all_of_them
@@ -414,8 +416,7 @@ class Validator:
 
     def typed(self, position: int) -> tuple[ParameterSpec, ...]:
         """Returns a node's own parameters with their GGUF tensor types. Raises :class:`Mismatch`."""
-        kind = self.kinds[position]
-        assert kind is not None
+        kind = self.kind_of(position)
         return typed(self.held(position), () if kind.package else kind.matrices, self.settled(position))
 
     def measured(self, position: int) -> int:

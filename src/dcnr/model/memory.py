@@ -175,10 +175,8 @@ def state_bytes(
 ) -> int:
     """Returns the bytes of weights and optimizer state of ``vnodes`` in training, which is about the size of their stored states."""
     infos = [model.vnodes[vnode] for vnode in vnodes if vnode not in model.frozen]
-    total = 0
-    for info in infos:
-        total += info.parameter_bytes + _update_state_bytes(info, optimizer, momentum, delay, weight_prediction)
-    return total
+    states = sum(_update_state_bytes(info, optimizer, momentum, delay, weight_prediction) for info in infos)
+    return states + sum(info.parameter_bytes for info in infos)
 
 
 def unit_cost(model: Model, unit: Iterable[int]) -> int:

@@ -293,13 +293,8 @@ class Model:
         inputs: list[int],
         costs: list[int],
     ) -> Segment:
-        holders: set[VNodeId] = set()
-        for vnode in vnodes:
-            info = self.vnodes[vnode]
-            if info.parameters:
-                holders.add(vnode)
-            if info.tied_to is not None:
-                holders.add(info.tied_to)
+        holders = {vnode for vnode in vnodes if self.vnodes[vnode].parameters}
+        holders |= {holder for vnode in vnodes if (holder := self.vnodes[vnode].tied_to) is not None}
         grads_out = tuple(e for e in in_edges if e in self.gradient_edges)
         gradient_vnodes = tuple(v for v in vnodes if v in self.gradient_vnodes)
         return Segment(

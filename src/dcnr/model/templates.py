@@ -58,10 +58,8 @@ def gpt(
             wide = graph.gelu(graph.linear(graph.layernorm(inner), out_dim=4 * dim))
             hidden = residual + dropped(graph.linear(wide, out_dim=dim, init_std=residual_std))
     final = graph.layernorm(hidden, id="final_layernorm")
-    if tied:
-        logits = graph.linear(final, tie=alias, bias=False, id="head")
-    else:
-        logits = graph.linear(final, out_dim=vocab, bias=False, id="head")
+    shared: dict[str, Any] = {"tie": alias} if tied else {"out_dim": vocab}
+    logits = graph.linear(final, bias=False, id="head", **shared)
     graph.output("logits", logits)
     graph.cost("ce_logits", logits, target="targets", id="loss")
     return graph

@@ -150,11 +150,9 @@ class _FileParser:
         """Parse a model file's text; ``None`` = it is malformed, beyond a limit or no mapping. Other problems are only recorded."""
         try:
             if control := _CONTROL.search(text):
-                line, column = (
-                    text.count("\n", 0, control.start()),
-                    control.start() - text.rfind("\n", 0, control.start()),
-                )
-                place = Position(file=self.file, line=line + 1, column=column)
+                index = control.start()
+                line, column = text.count("\n", 0, index) + 1, index - text.rfind("\n", 0, index)
+                place = Position(file=self.file, line=line, column=column)
                 found = f"found malformed YAML (character {control[0]!r} is not allowed)"
                 self._report(place, f"{found}, expected a model file")
                 return None
