@@ -277,10 +277,7 @@ class PNodeMachine:
     def activity(self) -> Activity:
         """Returns a summary of this PNode's work, for the volunteer's display."""
         hosted = {
-            host.session: (
-                host.tickets.model_name or host.model.definition.name,
-                sum(spot.peer == self.peer for spot in host.tickets.placement),
-            )
+            host.session: (host.tickets.model_name or host.model.definition.name, len(host.own_vnodes))
             for host in self._hosts.values()
             if host.accepted
         }

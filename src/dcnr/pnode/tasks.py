@@ -209,11 +209,3 @@ def handles_of(result: object) -> tuple[Handle, ...]:
 
 
 Task = Load | Forward | Backward | Summarize | Update | Snapshot | Compare
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class KeptObject:
-    """Hash and size of an object in the home."""
-
-    sha256: Sha256
-    size_bytes: int

@@ -9,7 +9,6 @@ from dcnr.ids import Sha256, VNodeId
 from dcnr.model.node_type import DTYPE_BYTES
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.hosting.snapshots import SnapshotWriter
-from dcnr.pnode.tasks import KeptObject
 from dcnr.protocol import messages as m
 from dcnr.protocol.machine import Discard, Retain, Send, Settle, StopUpload, TensorRef, Upload
 
@@ -23,8 +22,9 @@ class EvidenceUploader:
         self._step = 0
         self._token = ""
         self._seen: set[Sha256] = set()
-        self._waiting: deque[KeptObject] = deque()
-        self._uploads: dict[int, KeptObject] = {}
+        self._waiting: deque[tuple[Sha256, int]] = deque()
+        """Hash and size in bytes of each tensor whose upload has not begun."""
+        self._uploads: dict[int, tuple[Sha256, int]] = {}
 
     def plan(self, message: m.SnapshotAt) -> str:
         """Plans to store an audit's evidence: the states after a step, and the next step's inputs. Returns why it refuses, or ''."""
@@ -40,22 +40,22 @@ class EvidenceUploader:
         self._seen.add(sha256)
         self._host.out.append(Retain(session=self._host.session, step=step, tensor=tensor))
         size_bytes = DTYPE_BYTES.get(tensor.dtype, 0) * math.prod(tensor.shape)
-        self._waiting.append(KeptObject(sha256=sha256, size_bytes=size_bytes))
+        self._waiting.append((sha256, size_bytes))
         if not self._uploads:
             self._upload()
 
     def _upload(self) -> None:
         host = self._host
         if self._waiting:
-            upload, tensor_object = host.ids.next(), self._waiting.popleft()
-            self._uploads[upload] = tensor_object
+            upload = host.ids.next()
+            sha256, size_bytes = self._uploads[upload] = self._waiting.popleft()
             host.out.append(
                 Upload(
                     id=upload,
                     peer=host.owner,
                     session=host.session,
-                    sha256=tensor_object.sha256,
-                    size_bytes=tensor_object.size_bytes,
+                    sha256=sha256,
+                    size_bytes=size_bytes,
                     token=self._token,
                 )
             )
@@ -64,14 +64,14 @@ class EvidenceUploader:
         return id in self._uploads
 
     def uploaded(self, id: int) -> None:
-        host, tensor_object = self._host, self._uploads.pop(id)
+        host, (sha256, size_bytes) = self._host, self._uploads.pop(id)
         stored = m.Stored(
             session=host.session,
             instance=host.instance,
             step=self._step,
             vnode=VNodeId(""),
-            sha256=tensor_object.sha256,
-            size_bytes=tensor_object.size_bytes,
+            sha256=sha256,
+            size_bytes=size_bytes,
         )
         host.out.append(Send(peer=host.owner, message=stored))
         self._upload()

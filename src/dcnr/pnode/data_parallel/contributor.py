@@ -332,9 +332,8 @@ class ContributorSession:
                 each.add(process, each.work)
                 if begins and each.pending():
                     begins = each.compute(process, each.work, self.threads)
-                    self._report_due |= (
-                        begins  # The step's last microbatch has started, so the owner should assign more.
-                    )
+                    # Once the step's last microbatch has started, the owner should assign more.
+                    self._report_due |= begins
 
     def _next_weights(self, process: ModelProcess) -> m.Weights | None:
         """Returns the weight delta or full weights that the contributor must load next, if all their shards have arrived."""

@@ -40,15 +40,15 @@ class Host(Assignment):
         """The file of packed weights that ``reserved_bytes`` includes."""
         self.receipts = Receipts(self, self.sign if self.tickets.receipts else None)
         self.outbox = Outbox(self)
+        self.own_vnodes = [place.vnode for place in self.tickets.placement if place.peer == self.me]
 
     def needed_bytes(self) -> int:
         """Estimates the memory that the hosted VNodes need."""
         tickets = self.tickets
-        vnodes = [place.vnode for place in tickets.placement if place.peer == self.me]
         return hosted_bytes(
             self.model,
             self.recipe,
-            vnodes,
+            self.own_vnodes,
             tickets.rows,
             tickets.window,
             training=not self.serving,
@@ -63,18 +63,15 @@ class Host(Assignment):
         """Estimates the further memory that an evaluation of this host's VNodes would take, if they train on a mapped int8 base."""
         if self.packed is None or self.temporary:
             return 0
-        vnodes = [place.vnode for place in self.tickets.placement if place.peer == self.me]
-        return evaluation_bytes(self.model, self.recipe, vnodes)
+        return evaluation_bytes(self.model, self.recipe, self.own_vnodes)
 
     def disk_bytes(self) -> int:
         """Estimates the most that the host writes to the home: the states of a checkpoint, of a peer snapshot and of their successors, and
         in a community the tensors that it retains for audits."""
         if self.temporary:
             return 0
-        tickets = self.tickets
-        vnodes = [place.vnode for place in tickets.placement if place.peer == self.me]
-        states = stored_state_bytes(self.model, self.recipe, vnodes)
-        if tickets.contributed:
+        states = stored_state_bytes(self.model, self.recipe, self.own_vnodes)
+        if self.tickets.contributed:
             return _STATE_COPIES * states + exchanged_bytes(trained_values(self.model))
         retained = self.limits.retained_bytes if self.receipts.wanted else 0
         return _STATE_COPIES * states + retained

@@ -341,9 +341,8 @@ class SnapshotWriter:
         stored[state_object.vnode] = message
         if host.auditing:  # An auditor that reports nothing for long is replaced.
             host.out.append(Send(peer=host.owner, message=message))
-        elif not self._is_storing(
-            state_object.step
-        ):  # The owner needs all of them, and sent together they cost it less.
+        elif not self._is_storing(state_object.step):
+            # The owner needs all of them, and sent together they cost it less.
             host.out.extend(Send(peer=host.owner, message=each) for each in stored.values())
 
     def _is_storing(self, step: int) -> bool:
@@ -363,8 +362,7 @@ class SnapshotWriter:
             if expired and (plan := self._plans.get(step)) is not None and plan.token != state_object.token:
                 self._upload(state_object, plan)
                 return
-        planned = step in self._plans
-        if planned:
+        if planned := step in self._plans:
             self._forget(step)
         if written:
             self._written(step)

@@ -96,6 +96,4 @@ class LocalReplica:
 
     @property
     def state(self) -> str:
-        if self.failed:
-            return self.status.state
-        return "ending" if self.ending else self.status.state
+        return "ending" if self.ending and not self.failed else self.status.state

@@ -152,13 +152,10 @@ class Outbox:
 
     def send_again(self, now: Instant) -> Instant | None:
         """Retransmits the frames whose backoff after ``NO_TICKET`` has ended. Returns the time of the next retry."""
-        soonest: Instant | None = None
         for pending in self._pending.values():
             if pending.again_at is not None and pending.again_at <= now:
                 self._send(pending)
-            if pending.again_at is not None and (soonest is None or pending.again_at < soonest):
-                soonest = pending.again_at
-        return soonest
+        return min((frame.again_at for frame in self._pending.values() if frame.again_at is not None), default=None)
 
     def clear(self) -> list[Handle]:
         """Drops all frames. Returns their handles, which the caller releases."""

@@ -88,11 +88,9 @@ class StageScheduler:
 
     def _microbatch(self, step: int, microbatch: int) -> InFlightMicrobatch:
         key = (step, microbatch)
-        in_flight = self._microbatches.get(key)
-        if in_flight is None:
-            in_flight = InFlightMicrobatch(parts={index: SegmentPass() for index in self.host.segments})
-            self._microbatches[key] = in_flight
-        return in_flight
+        if key not in self._microbatches:
+            self._microbatches[key] = InFlightMicrobatch(parts={index: SegmentPass() for index in self.host.segments})
+        return self._microbatches[key]
 
     # --- what arrives ---------------------------------------------------------------------------------------
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from dcnr.base.limits import LIMITS
 from dcnr.base.platform import processes
+from dcnr.base.sizes import mb
 from dcnr.compute.training.environment import supports_portable
 from dcnr.errors import Unreachable
 from dcnr.pnode.process.capabilities import measure_capabilities
@@ -40,7 +41,6 @@ async def lead(
     tell: Callable[[str], None],
 ) -> Leader:
     """Make this PNode the leader of a group of LAN machines: listen at ``address``, and tell how to join. Raises :class:`AddressInUse`."""
-    from dcnr.base.sizes import mb
     from dcnr.runtime.driver.keys import open_secret
     from dcnr.runtime.transport.grpc.group import GroupCredentials, Leader
 
@@ -92,7 +92,6 @@ def run_member(
         own = measure_capabilities(1, memory_bytes, portable)  # Each microbatch has one thread.
         own = replace(own, gflops=threads * own.gflops, kernel_gflops=threads * own.kernel_gflops)
         own = replace(own, threads=threads, contributing_class=own.numeric_class)
-        from dcnr.base.sizes import mb
         from dcnr.model.int8_base import INT8_CLASS
         from dcnr.model.recipe.recipe import LORA_INT8
         from dcnr.pnode.process.int8_training import chosen_engines

@@ -116,10 +116,8 @@ def serving_backend(written: Model, precision: str, most: int) -> Backend:
     from dcnr.model.rewrite import SERVING, rewritten
     from dcnr.pnode.process.serving_threads import serving_threads
 
-    backend, threads = (
-        chosen_backend(precision, threads_for(written, serving_threads(most))),
-        threads_for(written, most),
-    )
+    backend = chosen_backend(precision, threads_for(written, serving_threads(most)))
+    threads = threads_for(written, most)
     if threads > backend.threads and backend_for(rewritten(written, SERVING), backend).target is not None:
         return replace(backend, threads=threads)
     return backend

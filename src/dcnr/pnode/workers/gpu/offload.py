@@ -185,10 +185,8 @@ class Offload:
         arguments = task.step, task.microbatch * self._whole.recipe.rows, len(batch), columns, task.valid_targets
         # An optimizer step waits for running microbatches, so a GPU that hangs must not have as long as a CPU would need.
         expected_s = min(self._cpu_s, _LONGER_EXAMPLES * self._gpu_s) if self._batch else self._cpu_s
-        deadline_s, begun = (
-            self._limits.gpu_patience_s + _DEADLINE_FACTOR * len(batch) * max(expected_s, self._gpu_s),
-            time.perf_counter(),
-        )
+        deadline_s = self._limits.gpu_patience_s + _DEADLINE_FACTOR * len(batch) * max(expected_s, self._gpu_s)
+        begun = time.perf_counter()
         result = self._call("compute", *arguments, deadline_s=deadline_s)
         seconds = time.perf_counter() - begun
         self._gpu_s = max(self._gpu_s, seconds / len(batch))

@@ -7,11 +7,12 @@ import json
 import math
 import zlib
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, fields
+from dataclasses import asdict, dataclass
 from typing import Any
 
 import numpy as np
 
+from dcnr.base.json_documents import field_values
 from dcnr.base.message import Signed
 from dcnr.compute.inference.decoder import Value
 from dcnr.compute.inference.model_runner import Batch
@@ -30,14 +31,14 @@ def pack_batch(step: int, batch: Batch, values: Mapping[Value, NDArray]) -> byte
     """Serializes a batch and its activations. ``step``: the first stage's number for it, which returns with the sampled tokens."""
     head: dict[str, Any] = {
         "group": step,
-        "work": _fields_of(batch),
+        "work": field_values(batch),  # `asdict` would copy every token, in each decoding step.
         "values": [[*key, *value.shape] for key, value in values.items()],
     }
-    head["work"][_QUERIES] = [_fields_of(query) for query in head["work"].pop("queries")]
+    head["work"][_QUERIES] = [field_values(query) for query in head["work"].pop("queries")]
     del head["work"]["requests"]
     del head["work"]["replicas"]  # A split replica has its processes to itself.
     for query in head["work"][_QUERIES]:
-        query["sampling"] = _fields_of(query["sampling"])
+        query["sampling"] = field_values(query["sampling"])
         # A mask has a bit for each token, but most bits are equal.
         query["mask"] = query["mask"] and zlib.compress(query["mask"], 1)
         for name in ("suppressed", "logit_bias", "mask"):
@@ -55,11 +56,6 @@ def _head(data: bytes) -> tuple[Any, int]:
     """Returns the JSON with which a message begins, and the offset of its contents."""
     at = _LENGTH_BYTES + int.from_bytes(data[:_LENGTH_BYTES], "little")
     return json.loads(data[_LENGTH_BYTES:at]), at
-
-
-def _fields_of(instance: Any) -> dict[str, Any]:
-    """The fields of a dataclass. ``asdict`` would copy every token of a batch and its queries, on the path of each decoding step."""
-    return {field.name: getattr(instance, field.name) for field in fields(instance)}
 
 
 def unpack_batch(
