@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -17,7 +16,7 @@ from dcnr.community.people.directory import Directory, Person
 from dcnr.community.people.log import Entry
 from dcnr.community.people.organizers import Actor, check_change
 from dcnr.community.trust.readers import GUEST
-from dcnr.errors import Unavailable, UnknownName
+from dcnr.errors import UnknownName
 from dcnr.ids import PeerId
 from dcnr.orchestrator.community.admissions import Admissions, StoreCopy, is_invite_id
 from dcnr.orchestrator.effects import Effects
@@ -42,9 +41,7 @@ class Machines:
     # --- for the standing of machines -----------------------------------------------------------------------
 
     async def read(self) -> None:
-        """Reads the directory's new entries. If too many requests wait for it, they do."""
-        with suppress(Unavailable):
-            await self.directory.fresh()
+        await self.directory.try_fresh()
 
     @property
     def position(self) -> int:

@@ -21,7 +21,7 @@ from dcnr.community.people.log import checked_id, checked_time
 from dcnr.community.people.machines import owner_of
 from dcnr.community.people.organizers import Actor, check_organizer
 from dcnr.community.trust.readers import TRUSTED, Audience, Privacy, charter_audience, may_read, questions_privacy
-from dcnr.errors import Unavailable, UnknownName, UsageError
+from dcnr.errors import UnknownName, UsageError
 from dcnr.ids import PeerId, SessionId
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
@@ -128,16 +128,11 @@ class People:
         """Whether a community has people but no organizer, as far as the directory has been read."""
         return self.has_people and not any(person.organizer for person in self.directory.state.people.values())
 
-    async def read_directory(self) -> None:
-        with suppress(Unavailable):
-            await self.directory.fresh()
-
     async def follow(self) -> None:
         """Replays the logs as they grow, so that a standby has its states and their snapshots before it is asked."""
         logs: tuple[StoredLog[Any], ...] = self.directory, self._votes, self.submissions.log
         for log in cycle(logs):
-            with suppress(Unavailable):
-                await log.fresh()
+            await log.try_fresh()
             await self._effects.pause(self._effects.limits.mirror_interval_s)
 
     async def answer(self, message: m.Message) -> m.Message:

@@ -85,6 +85,11 @@ class StoredLog[S: LogState]:
             self._log.apply(number, data)
         return await self.commit(lambda state: None)
 
+    async def try_fresh(self) -> None:
+        """Like :meth:`fresh`, but gives up if too many requests wait for the log, because those read it too."""
+        with suppress(Unavailable):
+            await self.fresh()
+
     async def commit(self, decide: Callable[[S], Entry | None]) -> S:
         """Appends the entry that ``decide`` returns, if any, and decides again if another orchestrator was faster. Raises its errors.
         A personal text in the entry is stored as a label."""

@@ -285,8 +285,7 @@ class StoredSubmissions:
 
     async def _count_hours(self) -> None:
         """Logs the hours that pass on the monotonic clock while versions in the history have deadlines, and deletes the expired ones."""
-        with suppress(Unavailable):
-            await self.log.fresh()
+        await self.log.try_fresh()
         hours = FIRST_COUNT_HOURS
         while True:
             hour = self.log.state.history.hour + hours

@@ -298,7 +298,7 @@ class Clients:
     async def read_people(self) -> None:
         """Reads the directory of people for a status, which must not wait for a stalled store."""
         if not self._leases.store_health.in_doubt:
-            await self._wait_briefly(self.people.read_directory())
+            await self._wait_briefly(self.people.directory.try_fresh())
 
     async def _read_missing_releases(self) -> None:
         """Read the releases if a session began with one that is not known yet, as after a restart."""

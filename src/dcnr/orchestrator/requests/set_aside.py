@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from contextlib import suppress
 from functools import partial
 from itertools import groupby
 
@@ -15,7 +14,7 @@ from dcnr.community.people.directory import BEGUN, ERASED
 from dcnr.community.people.log import Entry, checked_id, checked_time
 from dcnr.community.people.set_aside import Offer, SetAside
 from dcnr.community.people.votes import Ballot
-from dcnr.errors import DCNRError, InvalidData, NoCapacity, ProtocolError, Refused, Unavailable, UnknownName
+from dcnr.errors import DCNRError, InvalidData, NoCapacity, ProtocolError, Refused, UnknownName
 from dcnr.ids import PeerId
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import Admissions
@@ -59,11 +58,7 @@ class StoredSetAside:
         assert self._effects.community is not None
         charters = [version.charter for version in self._effects.community.charters.versions]
         if any(charter.standbys or charter.takeover for charter in charters):
-            self._effects.flows.start(self._read())
-
-    async def _read(self) -> None:
-        with suppress(Unavailable):
-            await self._log.fresh()
+            self._effects.flows.start(self._log.try_fresh())
 
     async def answer(self, request: int, message: m.DeliverSetAside | m.ListSetAside | m.AcceptSetAside) -> m.Message:
         if isinstance(message, m.DeliverSetAside):
