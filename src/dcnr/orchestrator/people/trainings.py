@@ -39,20 +39,11 @@ class Trainings:
         self._votes, self._releases = voting.votes, voting.releases
         self._time_left = TimeLeft()
 
-    async def answer(self, message: m.Message, actor: Actor) -> dict[str, Any]:
-        match message:
-            case m.GetTraining():
-                return await self._describe(message)
-            case m.RequestTraining():
-                return await self._request(message, actor)
-            case m.CancelTraining(training=number, seen=seen):
-                return await self._votes.act(lambda votes: votes.cancel(number, actor.organizer, seen))
-            case m.ReportTraining():
-                await self._votes.commit(lambda votes: _reported(votes, message))
-            case m.PromoteSession():
-                return outcome_of(await self._promote(message, actor))
-            case m.RollBackModel():
-                return outcome_of(await self._roll_back(message, actor))
+    async def cancel(self, message: m.CancelTraining, actor: Actor) -> dict[str, Any]:
+        return await self._votes.act(lambda votes: votes.cancel(message.training, actor.organizer, message.seen))
+
+    async def report(self, message: m.ReportTraining) -> dict[str, Any]:
+        await self._votes.commit(lambda votes: _reported(votes, message))
         return {}
 
     # --- what the server has to do, from memory -------------------------------------------------------------
@@ -94,7 +85,7 @@ class Trainings:
 
     # --- a new request --------------------------------------------------------------------------------------
 
-    async def _request(self, message: m.RequestTraining, actor: Actor) -> dict[str, Any]:
+    async def request(self, message: m.RequestTraining, actor: Actor) -> dict[str, Any]:
         id, home_links = message.id, message.home_links
         if not (id.isascii() and id.isalnum() and len(id) <= _ID_CHARACTERS):
             raise UsageError(f"expected an id of 1 to {_ID_CHARACTERS} letters and digits")
@@ -145,7 +136,7 @@ class Trainings:
 
     # --- progress -------------------------------------------------------------------------------------------
 
-    async def _describe(self, message: m.GetTraining) -> dict[str, Any]:
+    async def describe(self, message: m.GetTraining) -> dict[str, Any]:
         votes = await self._votes.fresh()
         progress = {} if votes.training is None else await self._progress(votes.training)
         reply: dict[str, Any] = {"training": None, "unix_s": self._effects.unix_s()}
@@ -220,24 +211,24 @@ class Trainings:
 
     # --- the current release --------------------------------------------------------------------------------
 
-    async def _promote(self, message: m.PromoteSession, actor: Actor) -> Decision:
+    async def promote(self, message: m.PromoteSession, actor: Actor) -> dict[str, Any]:
         if message.session:
             raise Refused("an organizer only promotes the winner of a vote", reason_code="not_a_winner")
         await self._releases.fresh()
         order = Order(organizer=actor.organizer, seen=message.seen)
-        return await self._promotion.switch_to(self._releases.find(message.release), order)
+        return outcome_of(await self._promotion.switch_to(self._releases.find(message.release), order))
 
-    async def _roll_back(self, message: m.RollBackModel, actor: Actor) -> Decision:
+    async def roll_back(self, message: m.RollBackModel, actor: Actor) -> dict[str, Any]:
         """Rolls back from the release that the organizer saw as the current one. After that, a repetition does nothing."""
         await self._releases.fresh()
         id, state = message.release, self._releases.state
         if not self._releases.was_current(id):
             raise UnknownName(f"release {id[:12]!r} has never been the current one")
         if id != state.current:
-            return unneeded_rollback(state, id)
+            return outcome_of(unneeded_rollback(state, id))
         rollback = m.RollBackModel(model=self._releases.find(id).network_name, release=id, across_models=True)
         order = Order(organizer=actor.organizer, seen=message.seen or seen_of(state))
-        return await self._promotion.switch_back(rollback, order)
+        return outcome_of(await self._promotion.switch_back(rollback, order))
 
 
 def _reported(votes: Votes, message: m.ReportTraining) -> Entry | None:
