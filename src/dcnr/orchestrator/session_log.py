@@ -80,21 +80,12 @@ class SessionLog:
         self.id = id
         self._superseded = superseded
         self._queue: deque[_PendingAppend] = deque()
-        self._appending = False
-        self._closed = False
-        """Whether another orchestrator owns the log, so that pending entries must not be appended."""
+        self.appending = False
+        """Whether the outcome of an append is still unknown."""
+        self.closed = False
+        """Whether another orchestrator owns the log, so that nothing is written here any more, not even pending entries."""
         self._waiting: list[Callable[[None], None]] = []
         """Callbacks that wait for the outcome of the current append."""
-
-    @property
-    def appending(self) -> bool:
-        """Whether the outcome of an append is still unknown."""
-        return self._appending
-
-    @property
-    def closed(self) -> bool:
-        """Whether another orchestrator owns the log, so that nothing is written here any more."""
-        return self._closed
 
     def outcome(self) -> Asked[None]:
         """Wait until the outcome of the current append is known and applied."""
@@ -108,7 +99,7 @@ class SessionLog:
             self._queue.append(_PendingAppend(kind=kind, body=body, then=then))
             self._next()
 
-        index: LogIndex | None = None if self._closed else await Asked(ask)
+        index: LogIndex | None = None if self.closed else await Asked(ask)
         if index is None:
             raise NoAnswer
         return index
@@ -126,8 +117,8 @@ class SessionLog:
         return {"folded": self.state.to_json()}
 
     def _next(self) -> None:
-        if self._queue and not self._appending:
-            self._appending = True
+        if self._queue and not self.appending:
+            self.appending = True
             self.effects.flows.start(self._write())
 
     async def _write(self) -> None:
@@ -148,7 +139,7 @@ class SessionLog:
             )
         )
         stored = await self.effects.write(log_key(self.id, index), entry.to_bytes())
-        self._appending = False
+        self.appending = False
         if stored is None or _is_own(stored, entry):
             self._queue.popleft()
             self.state = apply_entry(self.state, entry)
@@ -180,10 +171,10 @@ class SessionLog:
 
     async def find_successor(self) -> None:
         """Checks for a newer owner: reads the next log entry, and steps down if it exists."""
-        if self._appending or self._closed:
+        if self.appending or self.closed:
             return  # The current append will find it.
         stored = await self.effects.read(log_key(self.id, self.state.last + 1))
-        if stored is None or self._appending or self._closed:
+        if stored is None or self.appending or self.closed:
             return
         try:
             entry = Entry.from_bytes(stored)
@@ -195,13 +186,13 @@ class SessionLog:
 
     def retire(self) -> None:
         """Closes the log and fails all queued appends. No append may be in progress."""
-        self._closed = True
+        self.closed = True
         queue, self._queue = self._queue, deque()
         for append in queue:
             append.then(None)
 
     def _step_down(self, reason: str) -> None:
-        self._closed = True
+        self.closed = True
         self._superseded(reason)
         self.retire()  # Requests of clients that wait for an entry look for the new owner, so it must be known by then.
 

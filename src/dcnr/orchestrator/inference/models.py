@@ -57,10 +57,13 @@ class _Subscription:
     """The request ids of the subscribers that are batch jobs, each with the number of replicas that it has asked for."""
     loads: dict[int, int] = field(default_factory=dict)
     """The request ids of the subscribers whose reports are believed, each with the number of its requests."""
-    preemptible: set[int] = field(default_factory=set)
-    """The request ids of the subscribers that only keep the model loaded."""
     requests: dict[int, m.FollowReplicas] = field(default_factory=dict)
     """The subscribers' requests, by their ids."""
+
+    @property
+    def is_preemptible(self) -> bool:
+        """Whether all subscribers only keep the model loaded."""
+        return all(request.preemptible for request in self.requests.values())
 
     @property
     def sets(self) -> list[ReplicaSet]:
@@ -127,8 +130,6 @@ class ServedModels:
         if is_believed:
             subscription.loads[request] = max(message.load, 0)
             subscription.served.mark_unreachable(message.unreachable)
-        if message.preemptible:
-            subscription.preemptible.add(request)
         if not self._watching:
             self._effects.flows.start(self._watch_claims())
         subscription.served.avoid(message.avoid)
@@ -149,7 +150,6 @@ class ServedModels:
         """Unsubscribes a client that has closed its stream."""
         self._resolving.discard(request)
         for key, subscription in list(self._subscriptions.items()):
-            subscription.preemptible.discard(request)
             subscription.requests.pop(request, None)
             subscription.loads.pop(request, None)
             batch_job = subscription.batch_jobs.pop(request, 0)
@@ -287,7 +287,7 @@ class ServedModels:
 
     def _idle(self) -> list[ReplicaSet]:
         """The replica sets whose subscribers are all preemptible."""
-        asked = (each for each in self._subscriptions.values() if each.followers.keys() - each.preemptible)
+        asked = (each for each in self._subscriptions.values() if not each.is_preemptible)
         used = {served for each in asked for served in each.sets}
         return [served for served in self._served.values() if served not in used]
 
@@ -452,10 +452,8 @@ class ServedModels:
             for replica in replicas
         )
         for request, sent in subscription.followers.items():
-            routes = len(replicas) > 1 and not (
-                request in subscription.batch_jobs or request in subscription.preemptible
-            )
             asked = subscription.requests[request]
+            routes = len(replicas) > 1 and not (request in subscription.batch_jobs or asked.preemptible)
             view = (*coarse, loads) if routes else coarse
             if sent == view:
                 continue
