@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
@@ -27,40 +28,34 @@ _QUOTED_CHARACTERS = 40
 """Length to which an error message cuts a client's text."""
 
 
+@dataclass(eq=False, repr=False)
 class Moderation:
     """The handlers of requests about moderation."""
 
-    def __init__(
-        self,
-        effects: Effects,
-        submissions: StoredSubmissions,
-        directory: StoredLog[Directory],
-        rebinding: Rebinding,
-    ) -> None:
-        self._effects = effects
-        self._submissions = submissions
-        self._directory = directory
-        self._rebinding = rebinding
+    effects: Effects
+    submissions: StoredSubmissions
+    directory: StoredLog[Directory]
+    rebinding: Rebinding
 
     async def review(self, person: str, message: m.ReviewSubmission) -> dict[str, Any]:
         """Logs a review, if there is one, and returns the next submission. Its author and the other reviews stay hidden.
         ``reviewed`` says whether the person's verdict is among the reviews, as after a repeated request."""
-        state, reply = await self._rebinding.check(), dict[str, Any]()
+        state, reply = await self.rebinding.check(), dict[str, Any]()
         if message.submission:
-            reply = await self._rebinding.naming(lambda: self._log_review(person, message))
+            reply = await self.rebinding.naming(lambda: self._log_review(person, message))
             reviewed = state.by_id[message.submission]
             reply["reviewed"] = reviewed.reviews.get(person) == message.approve
             if reviewed.is_reviewable(person):  # It was revised, and is shown again.
-                return reply | await self._with_changes(await self._submissions.for_review(person, reviewed))
+                return reply | await self._with_changes(await self.submissions.for_review(person, reviewed))
         after = (
             0 if "corrections" in reply else message.after
         )  # They wait now, and have lower numbers than the document.
         waiting = (other for other in state.to_review(person, after) if message.documents or not other.document)
-        return reply | await self._with_changes(await self._submissions.for_review(person, next(waiting, None)))
+        return reply | await self._with_changes(await self.submissions.for_review(person, next(waiting, None)))
 
     async def _log_review(self, person: str, message: m.ReviewSubmission) -> dict[str, Any]:
-        log, id = self._submissions.log, message.submission
-        reason, unix_s = moderation.checked_reason(message.reason), self._effects.unix_s()
+        log, id = self.submissions.log, message.submission
+        reason, unix_s = moderation.checked_reason(message.reason), self.effects.unix_s()
         if not message.private:
             approve, seen_at = message.approve, message.seen_at
             return await log.act(lambda state: reviews.review(state, person, id, approve, reason, unix_s, seen_at))
@@ -71,15 +66,15 @@ class Moderation:
 
     async def _marks(self, id: str) -> list[str]:
         """Returns the marks by which a repetition of a submission is recognized; none if its text is gone."""
-        submission = self._submissions.log.state.by_id.get(id)
-        if submission is None or (text := await self._submissions.text(id)) is None:
+        submission = self.submissions.log.state.by_id.get(id)
+        if submission is None or (text := await self.submissions.text(id)) is None:
             return []
         return private.logged_marks(_content(submission, text))
 
     async def undo(self, person: str, id: str, seen: int) -> dict[str, Any]:
-        submissions, unix_s = self._submissions, self._effects.unix_s()
+        submissions, unix_s = self.submissions, self.effects.unix_s()
         undone = moderation.find(await submissions.fresh(), id)
-        outcome = await self._rebinding.naming(
+        outcome = await self.rebinding.naming(
             lambda: submissions.log.act(lambda state: reviews.undo(state, person, id, unix_s, seen))
         )
         reply = await submissions.for_review(person, undone if undone.is_reviewable(person) else None)
@@ -89,26 +84,26 @@ class Moderation:
         """Adds to the next submission the version that it ``replaces``, or the ``changes`` of its passages."""
         if reply["next"] is None:
             return reply
-        state = self._submissions.log.state
+        state = self.submissions.log.state
         following, shown = state.by_id[reply["next"]["id"]], reply["next"] | {"seen": state.position}
         if following.document and (current := state.documents.get(following.lineage)):
             shown["replaces"] = current.id
         if following.suspended:
-            shown["changes"] = await self._rebinding.changes(following)
+            shown["changes"] = await self.rebinding.changes(following)
         return reply | {"next": shown}
 
     async def to_correct(self, before: int) -> dict[str, Any]:
-        waiting = moderation.to_correct(await self._submissions.fresh())
+        waiting = moderation.to_correct(await self.submissions.fresh())
         older = [one for one in waiting if not before or one.number < before]
-        shown = await self._submissions.shown(older[:PAGE])
+        shown = await self.submissions.shown(older[:PAGE])
         return {"submissions": shown, "more": len(older) > PAGE, "total": len(waiting)}
 
     async def moderate(self, message: m.ModerateSubmission, actor: Actor) -> dict[str, Any]:
-        who = moderation.attribution(actor, self._effects.unix_s()) | {
+        who = moderation.attribution(actor, self.effects.unix_s()) | {
             "via": message.via[:_VIA_CHARACTERS],
             "reason": moderation.checked_reason(message.reason),
         }
-        submissions = self._submissions
+        submissions = self.submissions
         state = await submissions.fresh()
         submission = moderation.find(state, message.submission)
         marks = await self._marks(submission.id) if message.private else None
@@ -123,7 +118,7 @@ class Moderation:
 
     async def search(self, message: m.SearchSubmissions, actor: Actor) -> dict[str, Any]:
         """Returns one page of matching submissions, newest first, and the cursor ``before`` of the next page; 0 = there is none."""
-        state = await self._rebinding.check()
+        state = await self.rebinding.check()
         if message.summary:
             versions_of_all = (version for lineage in state.lineages.values() for version in lineage)
             pending, paused = (
@@ -133,11 +128,11 @@ class Moderation:
             reviewable = sum(submission.is_reviewable(actor.organizer) for submission in (*pending, *paused))
             counts = {"documents": len(pending), "unanswered": state.counts[UNANSWERED], "reviewable": reviewable}
             namesakes = sum(len(versions.named(state, name)) > 1 for name in state.lineages_named)
-            return counts | {"namesakes": namesakes} | await self._rebinding.named(paused)
+            return counts | {"namesakes": namesakes} | await self.rebinding.named(paused)
         if message.submission:
             found_one = moderation.find(state, message.submission)
             (described,) = await self._described([found_one])
-            changes = {"changes": await self._rebinding.changes(found_one)} if found_one.suspended else {}
+            changes = {"changes": await self.rebinding.changes(found_one)} if found_one.suspended else {}
             return {"submissions": [described | changes], "before": 0}
         if message.status not in ("", *moderation.STATUSES):
             raise UsageError(
@@ -152,7 +147,7 @@ class Moderation:
         found = scanned = list(islice(matching, most))
         more = next(matching, None) is not None
         if wanted := _folded(message.text):
-            texts = await concurrently(self._effects, self._submissions.text, [one.id for one in scanned])
+            texts = await concurrently(self.effects, self.submissions.text, [one.id for one in scanned])
             pairs = zip(scanned, texts, strict=True)
             found = [one for one, text in pairs if text and wanted in _folded(" ".join(_texts_in(one, text)))]
         if len(found) > PAGE:
@@ -165,7 +160,7 @@ class Moderation:
 
     async def _described(self, submissions: list[Submission]) -> list[dict[str, Any]]:
         """Returns submissions with their authors and histories, as only producers and organizers see them."""
-        directory = await self._directory.fresh()
+        directory = await self.directory.fresh()
 
         def name(person: str) -> str:
             if not person:
@@ -191,7 +186,7 @@ class Moderation:
 
         def consequences(submission: Submission) -> dict[str, Any]:
             """Returns the versions that a deletion takes along, and the log position for which that holds."""
-            state = self._submissions.log.state
+            state = self.submissions.log.state
             others = [
                 {"name": (other.document or {})["name"], "author": name(other.author or other.organizer)}
                 | {"number": other.number, "unix_s": other.unix_s}
@@ -202,7 +197,7 @@ class Moderation:
 
         # They come first, so that a change during the reads makes an action on the older state fail.
         before = {submission.id: consequences(submission) for submission in submissions}
-        shown, histories = await self._submissions.shown(submissions), await self._submissions.histories(submissions)
+        shown, histories = await self.submissions.shown(submissions), await self.submissions.histories(submissions)
         return [
             item
             | before[one.id]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Protocol
 
 from dcnr.community.trust.standing import WITHDRAWN_TEXT
@@ -47,17 +48,13 @@ def limits_loss(effects: Effects) -> bool:
     return effects.community is not None and "validation" in effects.community.charter.limits
 
 
+@dataclass(eq=False, repr=False)
 class CheckpointReleases:
-    def __init__(
-        self,
-        effects: Effects,
-        releases: StoredReleases,
-        creation: ReleaseCreation,
-        evaluate: EvaluateByOperator,
-        ledger: StoredLedger | None,
-    ) -> None:
-        self._effects, self._releases, self._creation = effects, releases, creation
-        self._evaluate, self._ledger = evaluate, ledger
+    effects: Effects
+    releases: StoredReleases
+    creation: ReleaseCreation
+    evaluate: EvaluateByOperator
+    ledger: StoredLedger | None
 
     async def create(self, request: int, owner: Owner, step: int, name: str) -> Release:
         """A new release with the weights of a checkpoint. Raises :class:`UsageError` and :class:`Unavailable`."""
@@ -68,22 +65,22 @@ class CheckpointReleases:
         owner.commits.held.append(step)
         try:
             while owner.audits.is_settling(step):
-                await self._effects.pause(self._effects.limits.store_retry_s)
+                await self.effects.pause(self.effects.limits.store_retry_s)
             if commit not in owner.state.commits:
                 raise Refused(f"the session has discarded its checkpoint of step {step}: use a newer one")
             copy, unchecked = copy_of(owner, commit)
-            self._releases.unchecked.check(name, [*unchecked, *self._releases.unchecked.of_release(copy.parent)])
-            validated = {VALIDATION: await self._check_loss(owner, commit)} if limits_loss(self._effects) else {}
+            self.releases.unchecked.check(name, [*unchecked, *self.releases.unchecked.of_release(copy.parent)])
+            validated = {VALIDATION: await self._check_loss(owner, commit)} if limits_loss(self.effects) else {}
             # The session may be deleted, and its machines forgotten, as soon as its weights are copied.
-            record = json_bytes(await training_record(self._effects, self._ledger, owner, step))
+            record = json_bytes(await training_record(self.effects, self.ledger, owner, step))
             weights = await self._weights(request, owner, commit)
             release = await self._of_session(owner, step, name, weights, validated)
-            release = self._creation.servable(release, owner.written)
-            await self._effects.write(training_key(release.id), record)
-            await self._releases.unchecked.record(release.id, copy, unchecked)
-            again = release.id in self._releases.state.deleted
-            if await self._creation.add(release) or again:
-                await self._effects.write(training_key(release.id), record)
+            release = self.creation.servable(release, owner.written)
+            await self.effects.write(training_key(release.id), record)
+            await self.releases.unchecked.record(release.id, copy, unchecked)
+            again = release.id in self.releases.state.deleted
+            if await self.creation.add(release) or again:
+                await self.effects.write(training_key(release.id), record)
                 await self._weights(request, owner, commit)
         finally:
             owner.commits.held.remove(step)
@@ -95,7 +92,7 @@ class CheckpointReleases:
         if (await owner.access.refresh()).withdrawn:
             raise Refused(f"the charter limits the validation loss, but the session's dataset {WITHDRAWN_TEXT}")
         await owner.history.count_targets()
-        operators = {node.operator: None for _, node in sorted(self._effects.nodes.items()) if node.operator}
+        operators = {node.operator: None for _, node in sorted(self.effects.nodes.items()) if node.operator}
         losses: list[float] = []
         reasons: list[str] = []
         for operator in operators:
@@ -104,7 +101,7 @@ class CheckpointReleases:
                 reasons.append(f"{operator[:12]}: {result}")
             elif any(abs(result.loss - loss) < LOSS_UNIT for loss in losses):
                 units = math.ceil(result.loss / LOSS_UNIT)
-                check_limit(self._effects, "validation", units)
+                check_limit(self.effects, "validation", units)
                 return units
             else:
                 losses.append(result.loss)
@@ -116,7 +113,7 @@ class CheckpointReleases:
 
     def _evaluated(self, owner: Owner, commit: Base, operator: str) -> Asked[Evaluated | str]:
         rows = owner.record.rows_validation
-        return Asked(lambda then: self._evaluate(owner, commit, rows, then, operator=operator))
+        return Asked(lambda then: self.evaluate(owner, commit, rows, then, operator=operator))
 
     async def _weights(self, request: int, owner: Owner, commit: Base) -> Mapping[VNodeId, WeightsObject]:
         """Copy the weights of a checkpoint inside the store, without the optimizer's state. The frozen weights of a LoRA session are not
@@ -128,8 +125,8 @@ class CheckpointReleases:
             raise Unavailable(f"the checkpoint of step {commit.step} of session {owner.id} cannot be read")
         weights: dict[VNodeId, WeightsObject] = {}
         if owner.record.recipe.lora is not None:
-            parent = self._releases.base(owner.record)
-            base = None if parent is None else self._releases.readable.get(parent.base_id or parent.id)
+            parent = self.releases.base(owner.record)
+            base = None if parent is None else self.releases.readable.get(parent.base_id or parent.id)
             if base is None:
                 raise Unavailable(
                     f"the base release of session {owner.id} is missing: `dcnr store check` shows what is lost"
@@ -137,23 +134,23 @@ class CheckpointReleases:
             weights.update(base.weights)
         trained = {vnode: state for vnode, state in manifest.states.items() if vnode not in weights}
         size, done = sum(state.size_bytes for state in trained.values()), 0
-        self._creation.report_progress(request, done, size)
+        self.creation.report_progress(request, done, size)
         for vnode, state in trained.items():
-            result = await self._effects.weights_of(object_key(owner.id, state.sha256))
+            result = await self.effects.weights_of(object_key(owner.id, state.sha256))
             if result.damaged:
                 raise Unavailable(f"the checkpoint of step {commit.step} of session {owner.id}: {result.damaged}")
             weights[vnode] = WeightsObject(sha256=result.sha256, size_bytes=result.size_bytes)
             done += state.size_bytes
-            self._creation.report_progress(request, done, size)
+            self.creation.report_progress(request, done, size)
         return weights
 
     async def _of_session(
         self, owner: Owner, step: int, name: str, weights: Mapping[VNodeId, WeightsObject], validated: Mapping[str, int]
     ) -> Release:
-        record, base = owner.record, self._releases.base(owner.record)
-        data = await self._effects.dataset(record.dataset)
+        record, base = owner.record, self.releases.base(owner.record)
+        data = await self.effects.dataset(record.dataset)
         origin = trained_origin(owner.id, record, step, base, "" if data is None else data.name)
-        if self._effects.community is not None:
+        if self.effects.community is not None:
             origin |= recorded_privacy((await owner.access.refresh()).privacy)
         return Release(
             name=name,
@@ -161,7 +158,7 @@ class CheckpointReleases:
             network_name=owner.written.definition.name,
             weights=weights,
             rewrites=of_weights(record.rewrites),
-            tokenizer=await self._releases.tokenizer(record, owner.written),
+            tokenizer=await self.releases.tokenizer(record, owner.written),
             dataset=record.dataset,
             columns=record.recipe.columns,
             chat_template="" if base is None else base.chat_template,
