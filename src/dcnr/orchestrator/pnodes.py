@@ -405,11 +405,9 @@ class PNodes:
     def drain(self, peer: PeerId, on: bool) -> None:
         """Orders a PNode to drain, or to be available again. The order is repeated until a heartbeat confirms it."""
         node = self.effects.nodes[peer]
+        node.drain_ordered = on
         # The PNode answers with a heartbeat at once, which confirms nothing while it is paused.
-        node.drain_ordered, node.drain_repeat_at = (
-            on,
-            Instant(self.effects.now + self.effects.limits.heartbeat_interval_s),
-        )
+        node.drain_repeat_at = Instant(self.effects.now + self.effects.limits.heartbeat_interval_s)
         self.effects.send(peer, m.Drain(on=on))
 
     def move(self, addresses: tuple[str, ...]) -> None:

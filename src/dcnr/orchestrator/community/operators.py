@@ -167,8 +167,7 @@ class Operators:
         """Whether a member is trusted, even if it is not connected."""
         await self._shared_log.read()
         key, invite = await self._admissions.member(peer)
-        operators, now_unix_s = self._community.charter.operators, self._effects.unix_s()
-        return bool(key and self._certificates.operator_of(peer, invite, operators, now_unix_s))
+        return bool(key) and self._standing(peer, invite).trusted
 
     def judge(self, *, may_demote: bool = True) -> None:
         """Recomputes the standing of machines: after a certificate or revocation, when one expires, for a new owner or charter."""

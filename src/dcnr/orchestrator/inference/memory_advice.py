@@ -81,7 +81,8 @@ def why_hopeless(weights: ModelVersion) -> str:
 def why_in_turns(effects: Effects, current: Demand, other: Demand, joining: Demand | None = None) -> str:
     """Why the trusted PNodes cannot hold other work beside ``current``, and what would help; '' = they can, or there are none.
     ``joining``: the other work's demand in the process of ``current``, if it would run there."""
-    nodes, together = _trusted(effects), (current, joining or other)
+    nodes = [node for node in _connected(effects) if trusts(effects, node)]
+    together = current, joining or other
     size_bytes = needed_bytes(together)
     if not nodes or size_bytes <= _offer(nodes[0]):
         return ""
@@ -122,7 +123,3 @@ def _holds(node: Node, *demands: Demand) -> bool:
 def _connected(effects: Effects) -> list[Node]:
     """The connected PNodes, the largest first."""
     return sorted((node for node in effects.nodes.values() if node.usable), key=_offer, reverse=True)
-
-
-def _trusted(effects: Effects) -> list[Node]:
-    return [node for node in _connected(effects) if trusts(effects, node)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -101,14 +102,10 @@ class ReplicaNeeds:
 def room_on(node: Node, effects: Effects, serving: str) -> int:
     """The memory that a PNode has for the replica ``serving``, including the replicas that it would preempt and the caches that would shrink."""
     room_bytes = effects.nodes.free_bytes(node, None) - effects.nodes.transient_bytes(node)
-    for state in node.servings:
-        if state.serving == serving:
-            continue
-        if effects.may_preempt(state):
-            room_bytes += state.reserved_bytes
-        else:
-            room_bytes += state.spare_bytes
-    return room_bytes
+    others = (state for state in node.servings if state.serving != serving)
+    return room_bytes + sum(
+        state.reserved_bytes if effects.may_preempt(state) else state.spare_bytes for state in others
+    )
 
 
 def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:
@@ -152,7 +149,7 @@ def choose_pnode(
     ``without``: PNodes that have a replica, or that a client cannot reach. ``failed``: recent failures, with their reasons.
     ``longest``: a long context counts for more than speed.
     """
-    obstacles: dict[str, int] = {}
+    obstacles = Counter[str]()
     speed = answer_speeds(need, effects)
     fit: list[tuple[tuple[bool, bool, bool, int, float, PeerId], Node]] = []
     for peer, node in effects.nodes.items():
@@ -160,7 +157,7 @@ def choose_pnode(
             continue
         obstacle = failed.get(peer) or unfit(need, effects, node, trusted=trusted) or _no_memory(need, effects, node)
         if obstacle:
-            obstacles[obstacle] = obstacles.get(obstacle, 0) + 1
+            obstacles[obstacle] += 1
             continue
         loaded = any(state.serving == need.serving for state in node.servings)
         sending_s = effects.nodes.upload_s(peer, TYPICAL_TOKENS * _TOKEN_BYTES)

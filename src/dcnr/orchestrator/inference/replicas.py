@@ -513,10 +513,8 @@ class ReplicaSet:
             return
         omitted = {*self.recent_failures(), *self._avoided}
         free = stage_rooms(need, effects, omitted, [replica.serving, auditor_id(need.serving)])
-        before, whole_bytes = (
-            stage_rooms(need, effects, omitted),
-            need.size_bytes - effects.limits.serving_overhead_bytes,
-        )
+        before = stage_rooms(need, effects, omitted)
+        whole_bytes = need.size_bytes - effects.limits.serving_overhead_bytes
         if any(before[peer] < whole_bytes <= free[peer] for peer in free) or divide(layout, need, effects, free):
             self._made_room_at = effects.now
             self._dismiss(replica.peer, "trusted PNodes suffice now")

@@ -32,7 +32,7 @@ class ModelSource:
     """The session that trains the weights; ``None`` = they never change."""
     record: Record = field(compare=False)
     written: Model = field(compare=False)
-    """The model as in its file. ``network`` is rewritten for training, and ``served`` for inference."""
+    """The model as in its file. ``model`` is rewritten for training, and ``served`` for inference."""
     model: Model = field(compare=False)
     served: Model = field(compare=False)
     released: CheckpointManifest | None = field(default=None, compare=False)

@@ -135,11 +135,9 @@ class Turns:
 
     def _ending_bytes(self, peer: PeerId) -> int:
         """The memory of the replicas that a PNode is unloading."""
-        size_bytes = 0
-        for state in self._effects.nodes[peer].servings:
-            if state.state == "ending" or (peer, state.serving) in self._ended:
-                size_bytes += state.reserved_bytes
-        return size_bytes
+        states = self._effects.nodes[peer].servings
+        ending = (state for state in states if state.state == "ending" or (peer, state.serving) in self._ended)
+        return sum(state.reserved_bytes for state in ending)
 
     # --- decisions ------------------------------------------------------------------------------------------
 

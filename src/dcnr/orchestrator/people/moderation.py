@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 from dcnr.community.people import moderation, private, reviews, versions
@@ -120,11 +120,8 @@ class Moderation:
         """Returns one page of matching submissions, newest first, and the cursor ``before`` of the next page; 0 = there is none."""
         state = await self.rebinding.check()
         if message.summary:
-            versions_of_all = (version for lineage in state.lineages.values() for version in lineage)
-            pending, paused = (
-                [version for version in versions_of_all if version.status == PENDING],
-                Rebinding.waiting(state),
-            )
+            pending = [version for version in chain(*state.lineages.values()) if version.status == PENDING]
+            paused = Rebinding.waiting(state)
             reviewable = sum(submission.is_reviewable(actor.organizer) for submission in (*pending, *paused))
             counts = {"documents": len(pending), "unanswered": state.counts[UNANSWERED], "reviewable": reviewable}
             namesakes = sum(len(versions.named(state, name)) > 1 for name in state.lineages_named)
@@ -150,12 +147,9 @@ class Moderation:
             texts = await concurrently(self.effects, self.submissions.text, [one.id for one in scanned])
             pairs = zip(scanned, texts, strict=True)
             found = [one for one, text in pairs if text and wanted in _folded(" ".join(_texts_in(one, text)))]
+        before = scanned[-1].number if more else 0
         if len(found) > PAGE:
             before = found[PAGE - 1].number
-        elif more:
-            before = scanned[-1].number
-        else:
-            before = 0
         return {"submissions": await self._described(found[:PAGE]), "before": before}
 
     async def _described(self, submissions: list[Submission]) -> list[dict[str, Any]]:

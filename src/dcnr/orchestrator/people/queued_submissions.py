@@ -114,9 +114,8 @@ class QueuedSubmissions(StoredSubmissions):
 
     async def cancel(self, author: Person, ids: Sequence[str]) -> dict[str, Any]:
         waiting, retracted, state = await self._queue()
-        known = {submission.id: submission for submission in waiting} | {
-            id: state.by_id[id] for id in ids if id in state.by_id
-        }
+        known = {submission.id: submission for submission in waiting}
+        known |= {id: state.by_id[id] for id in ids if id in state.by_id}
         own = [id for id in ids if id not in known or known[id].author == author.id]
         self.count(author, sum(id not in known and id not in retracted for id in own))
         return await self._retract(author.id, own, set(own), retracted)

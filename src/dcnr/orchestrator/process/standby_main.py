@@ -143,9 +143,7 @@ class _Lifetime:
 
     def _gateway_ended(self, task: asyncio.Task[None]) -> None:
         """Ends the process after a failure of its gateway, which personal links would go on naming. A service starts it again."""
-        if task.cancelled():
-            return
-        if (error := task.exception()) is not None:
+        if not task.cancelled() and (error := task.exception()) is not None:
             logger.error("the gateway has failed", exc_info=error)
             self._options.tell(f"the gateway has failed: {error}")
             end_process(1)

@@ -60,7 +60,7 @@ class Session(ABC):
     ) -> None:
         self.effects, self.id, self.record = effects, id, record
         self.written = model
-        """The model as in its file. ``network`` is the model as rewritten for training."""
+        """The model as in its file. ``model`` is the model as rewritten for training."""
         self.model = record.computed(model)
         self.node_types = required((model, self.model), record.catalogue, record.node_types)
         """Fingerprints of the node types that a PNode needs for this model."""

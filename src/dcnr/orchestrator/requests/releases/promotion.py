@@ -35,11 +35,8 @@ class Promotion:
         if isinstance(loss, int):
             check_limit(self._effects, "validation", loss)
         elif limits_loss(self._effects):
-            raise Refused(
-                "the charter limits the validation loss, so only checkpoints of sessions can be promoted, and this one was made before"
-                if "session" in release.origin
-                else "the charter limits the validation loss, so only checkpoints of sessions can be promoted"
-            )
+            rule = "the charter limits the validation loss, so only checkpoints of sessions can be promoted"
+            raise Refused(f"{rule}, and this one was made before" if "session" in release.origin else rule)
 
     async def promote(self, release: Release) -> m.ReleaseProgress:
         """Makes a release the current one."""
