@@ -24,7 +24,7 @@ from dcnr.gateway.answers.ports import TextModel
 from dcnr.gateway.answers.search.index import numbered
 from dcnr.gateway.monitoring import Metrics
 from dcnr.gateway.personal_keys import Caller
-from dcnr.gateway.personal_models import People, PersonalModels
+from dcnr.gateway.personal_models import People
 from dcnr.gateway.ports import TextModels
 from dcnr.gateway.queue_places import PAGE_HEADER, QueuePlaces, Waiter
 from dcnr.gateway.routes import Callers, not_the_owners_account
@@ -99,10 +99,12 @@ def gateway_of(request: Request) -> Gateway:
     if request.state.caller_kind is Callers.OTHER_ACCOUNT:
         if not (names := gateway.shared_models()):
             raise not_the_owners_account()
-        return replace(gateway, network=SharedModels(gateway.network, names), people=None, is_other_account=True)
+        network = SharedModels(gateway.network, names, "other accounts only reach")
+        return replace(gateway, network=network, people=None, is_other_account=True)
     if gateway.people is None or caller is None:
         return gateway
-    network, open_request = PersonalModels(gateway.network), request.state.open_request
+    network = SharedModels(gateway.network, frozenset({CURRENT}), "a personal key only reaches")
+    open_request = request.state.open_request
     return replace(gateway, network=network, default_model=CURRENT, caller=caller, open_request=open_request)
 
 

@@ -1,30 +1,29 @@
-"""The view of a network's models that a personal key has: only ``current``, behind the fair queue, with a prefix cache of its own."""
+"""What a gateway keeps for people, whose completions wait in the fair queue and have a prefix cache of their own."""
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
 import secrets
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, aclosing
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from dcnr.base.limits import Limits
 from dcnr.community.people.examples import RatedExample
 from dcnr.compute.completions.request import CompletionParams
 from dcnr.compute.completions.text_stream import TextChunk, complete
-from dcnr.errors import Refused, UnknownName
+from dcnr.errors import Refused
 from dcnr.gateway.answers.corrections.lookup import Corrections
 from dcnr.gateway.answers.library import Library
 from dcnr.gateway.answers.plan import Planner
 from dcnr.gateway.answers.ports import TextModel
 from dcnr.gateway.fair_queue import FairQueue
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
-from dcnr.gateway.ports import Listed, PeopleCalls, ReadExamples, TextModels
+from dcnr.gateway.ports import PeopleCalls, ReadExamples
 from dcnr.gateway.queue_places import Waiter
-from dcnr.protocol.session.release import CURRENT
 
 _TOKENS_PER_COMPLETION = 256
 """Number of generated tokens that count in the fair queue as much as one more completion."""
@@ -88,18 +87,3 @@ class People:
 
     async def read_examples(self, name: str, content: bytes) -> tuple[list[RatedExample], dict[str, str]]:
         return await asyncio.get_running_loop().run_in_executor(self._reader, self._read_examples, name, content)
-
-
-@dataclass(frozen=True, slots=True)
-class PersonalModels:
-    """Implements :class:`~dcnr.gateway.ports.TextModels` for one person."""
-
-    network: TextModels
-
-    async def models(self) -> Sequence[Listed]:
-        return [model for model in await self.network.models() if model.name == CURRENT]
-
-    async def model(self, name: str) -> TextModel:
-        if name != CURRENT:
-            raise UnknownName(f"a personal key only reaches the model {CURRENT!r}, found {name[:80]!r}")
-        return await self.network.model(name)
