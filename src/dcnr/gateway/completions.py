@@ -25,9 +25,8 @@ async def _complete(request: Request) -> Response:
     gateway = gateway_of(request)
     fields, model = await read_request(request)
     prompts = await read_prompts(fields, model, gateway.limits.http_answers)
-    echo, scored = fields.flag("echo"), fields.get("logprobs") is not None
-    # Some clients write false for none.
-    scored = scored and fields.get("logprobs") is not False
+    echo = fields.flag("echo")
+    scored = fields.get("logprobs") is not None and fields.get("logprobs") is not False  # Some clients write false.
     structure = await read_structure(fields, fields.fields("response_format"), model, gateway.limits)
     completions = await read_completions(
         fields,

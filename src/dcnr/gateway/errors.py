@@ -76,9 +76,8 @@ def described(error: DCNRError) -> tuple[int, dict[str, Any]]:
     if reason_code == "message_too_long":
         code = "context_length_exceeded"
     message = str(error)
-    if (
-        isinstance(error, StoreUnavailable) and not reason_code
-    ):  # Its text has the server's paths, and advice for operators.
+    if isinstance(error, StoreUnavailable) and not reason_code:
+        # Its text has the server's paths, and advice for operators.
         logger.warning("a request has failed: %s", error)
         is_full = isinstance(error, StoreFull)
         message, reason_code = (_FULL, "server_full") if is_full else (_NO_STORE, "")
