@@ -12,8 +12,9 @@ import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, redirect_stdout, suppress
+from contextlib import AbstractContextManager, contextmanager, redirect_stdout, suppress
 from pathlib import Path
+from unittest.mock import patch
 
 from dcnr.client.wiring import connect_async
 from dcnr.community.membership.invite import Invite
@@ -117,16 +118,9 @@ def _store(state: Path) -> Path:
     return state / "dcnr" / "orchestrator" / "store"
 
 
-@contextmanager
-def _account(state: Path) -> Iterator[None]:
+def _account(state: Path) -> AbstractContextManager[object]:
     """Gives this process and its children another state folder, so that the user's keys and copies stay out of it."""
-    before = dict(os.environ)
-    os.environ["XDG_STATE_HOME"] = str(state)
-    try:
-        yield
-    finally:
-        os.environ.clear()
-        os.environ.update(before)
+    return patch.dict(os.environ, XDG_STATE_HOME=str(state))
 
 
 @contextmanager

@@ -53,7 +53,6 @@ WITH_LORA = {
     "scale": "dcnr.devtools.bench.scale_lora",
 }
 """The modules that ``--lora`` runs instead."""
-WITH_GGUF = {"serve": "dcnr.devtools.bench.serve_gguf"}
 
 
 @headings({"Models": "model gguf llama_bench lora", "Documents and learning": "split home links"})
@@ -195,12 +194,11 @@ def bench(
     if lora and name not in WITH_LORA:
         raise UsageError(f"--lora applies to the benchmarks {', '.join(WITH_LORA)}, not to {name}")
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Do this before gRPC is loaded, because processes are started later.
+    module, _ = BENCHMARKS[name]
     if lora:
         module = WITH_LORA[name]
     elif gguf:
-        module = WITH_GGUF[name]
-    else:
-        module, _ = BENCHMARKS[name]
+        module = "dcnr.devtools.bench.serve_gguf"
     benchmark = importlib.import_module(module)
     for figure in benchmark.measure(rounds, **chosen):
         print_json({"bench": name} | figure)

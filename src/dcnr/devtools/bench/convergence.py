@@ -16,7 +16,7 @@ from typing import Any
 
 from dcnr.compute.training.environment import prepare
 from dcnr.devtools.bench import dates
-from dcnr.devtools.bench.gradients import source_words
+from dcnr.devtools.bench.gradients import source_columns
 from dcnr.devtools.bench.harness import Figure, figure, progress, short_figure
 from dcnr.devtools.bench.processes import compute
 from dcnr.errors import UsageError
@@ -54,10 +54,8 @@ def measure(rounds: int, only: str = ",".join(STEPS), steps: int = 0, model: str
 
 def _compare(task: str, model: str, steps: int, seeds: int) -> Iterator[Figure]:
     def runs(links: str, rank: int | None, count: int) -> list[Result]:
-        results: list[Result] = []
-        for seed in progress(seeds, f"{task}, links {links}, {count} steps: seed {{}}"):
-            results += compute(train, task, model, links, rank, count, seed)
-        return results
+        numbers = progress(seeds, f"{task}, links {links}, {count} steps: seed {{}}")
+        return [result for seed in numbers for result in compute(train, task, model, links, rank, count, seed)]
 
     default, more = runs(FAST, None, steps), math.ceil(MORE_STEPS * steps)
     for kind, rank in RANKS.items():
@@ -98,15 +96,10 @@ def train(task: str, model: str, links: str, rank: int | None, steps: int, seed:
 
 
 def _club_examples() -> list[dict[str, Any]]:
-    examples = []
+    columns = {"user": "Question", "assistant": "Answer"}
     with CLUB.open(encoding="utf-8", newline="") as file:
-        for row in csv.DictReader(file):
-            question, answer = (
-                {"role": "user", "content": row["Question"]},
-                {"role": "assistant", "content": row["Answer"]},
-            )
-            examples.append({"messages": [question, answer]})
-    return examples
+        rows = list(csv.DictReader(file))
+    return [{"messages": [{"role": role, "content": row[name]} for role, name in columns.items()]} for row in rows]
 
 
 _EXAMPLES: Mapping[str, Callable[[], list[dict[str, Any]]]] = {
@@ -125,24 +118,18 @@ def _finetune(model: str, examples: Sequence[dict[str, Any]], **hyperparameters:
         adapter = llm.finetune(examples, folder, split=HELD_OUT, use_tqdm=False, **hyperparameters)
         greedy = dcnr.SamplingParams(temperature=0, max_tokens=_ANSWER_TOKENS)
         outputs = llm.chat([messages[:-1] for messages in asked], greedy, lora_request=adapter, use_tqdm=False)
-    right = 0
-    for messages, output in zip(asked, outputs, strict=True):
-        right += output.outputs[0].text.strip() == messages[-1]["content"]
+    answers = [output.outputs[0].text.strip() for output in outputs]
+    right = sum(answer == messages[-1]["content"] for answer, messages in zip(answers, asked, strict=True))
     assert adapter.validation_loss is not None
     return {"loss": round(adapter.validation_loss, 5), "right": right}
 
 
 def _pretrain(links: str, steps: int, seed: int) -> Result:
     """Trains a GPT with Muon on the words of Python's library."""
-    import numpy as np
-
     from dcnr.compute.oracle import Trainer
     from dcnr.model import templates
 
-    words, length = np.array(source_words(GPT["vocab"])), GPT["context"] + 1
-    rows = words[: len(words) // length * length].reshape(-1, length)
-    rows = rows[np.random.default_rng(0).permutation(len(rows))]
-    validation, training = np.split(rows, [GPT_VALIDATION_ROWS])
+    training, validation = source_columns(GPT["vocab"], GPT["context"], GPT_VALIDATION_ROWS)
     chosen = Hyperparameters(
         steps=steps,
         batch_size=GPT_BATCH,
@@ -153,6 +140,6 @@ def _pretrain(links: str, steps: int, seed: int) -> Result:
         parallel=DATA_PARALLEL,
         links=links,
     )
-    trainer = Trainer(templates.gpt(**GPT), chosen.recipe(), {"tokens": training[:, :-1], "targets": training[:, 1:]})
+    trainer = Trainer(templates.gpt(**GPT), chosen.recipe(), training)
     trainer.run(steps)
-    return {"loss": round(trainer.loss({"tokens": validation[:, :-1], "targets": validation[:, 1:]}), 5)}
+    return {"loss": round(trainer.loss(validation), 5)}

@@ -11,7 +11,7 @@ import json
 import os
 import time
 from collections.abc import AsyncIterator, Iterator
-from itertools import cycle
+from itertools import cycle, islice
 from pathlib import Path
 from statistics import median
 
@@ -140,7 +140,7 @@ def encode(file: str, tokenizer: str) -> Iterator[dict[str, float]]:
     size, seconds = 0, 0.0
     with open(file, encoding="utf-8") as lines:
         while size < BASELINE_MB * 1_000_000 and (
-            batch := [json.loads(line)["text"] for _, line in zip(range(BATCH_DOCUMENTS), lines, strict=False)]
+            batch := [json.loads(line)["text"] for line in islice(lines, BATCH_DOCUMENTS)]
         ):
             begun = time.monotonic()
             library.encode_batch_fast(batch, add_special_tokens=False)

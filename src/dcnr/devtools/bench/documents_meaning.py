@@ -54,10 +54,7 @@ async def _recalls(
         async def found(one: Labelled) -> bool:
             return any(source.name in one.documents for source in await library.search(one.question))
 
-        recalls = {}
-        for name, questions in asked.items():
-            recalls[name] = mean([await found(one) for one in questions])
-        return recalls
+        return {name: mean([await found(one) for one in questions]) for name, questions in asked.items()}
 
 
 def recall(folder: Path, encoder: Path) -> Iterator[Figure]:

@@ -6,7 +6,7 @@ import asyncio
 import random
 import time
 from collections.abc import Iterator
-from itertools import accumulate, batched
+from itertools import accumulate, batched, islice
 from pathlib import Path
 from statistics import median, quantiles
 from string import ascii_lowercase
@@ -56,7 +56,7 @@ def indexed(address: str, folder: str) -> list[dict[str, float]]:
             stall_s = max(stall_s, time.monotonic() - before - _TICK_S)
         values = {"indexing s": time.monotonic() - begun, "indexing CPU s": time.process_time() - cpu}
         values |= {"longest stall ms": stall_s * 1000, "memory MB": peak_bytes() / 1e6}
-        for _, question in zip(range(_SEARCHES), zipf_texts(_QUESTION_WORDS, seed=0), strict=False):
+        for question in islice(zipf_texts(_QUESTION_WORDS, seed=0), _SEARCHES):
             begun, cpu = time.monotonic(), time.process_time()
             await library.search(question)
             searches.append(((time.monotonic() - begun) * 1000, (time.process_time() - cpu) * 1000))

@@ -7,9 +7,9 @@ adapters become releases, which a PNode serves in int8 to score the held-out tex
 from __future__ import annotations
 
 import asyncio
-import importlib
 from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
+from pydoc_data.topics import topics
 from statistics import fmean
 
 import dcnr
@@ -30,7 +30,7 @@ GOAL = 1.01
 def measure(home: Path, peft: JsonChild, threads: int, seeds: range, steps: int) -> Iterator[Figure]:
     """Yields the ratio of the two validation losses for each seed, and then its mean. The network of ``home`` has the release ``base``."""
     text = home.parent / "manual.txt"
-    text.write_bytes("".join(importlib.import_module("pydoc_data.topics").topics.values()).encode())
+    text.write_bytes("".join(topics.values()).encode())
     against = f"peft's adapter, both served in int8, after {steps} steps of {BATCH} sequences with {CONTEXT} tokens"
     ratios = []
     with reopened(home, 1, threads) as (local, net):

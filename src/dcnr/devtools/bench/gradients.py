@@ -54,13 +54,19 @@ def measure(rounds: int, steps: int = STEPS) -> Iterator[Figure]:
             yield short_figure(name, value, "ratio", against, digits=5, at_most=goal, samples=samples)
 
 
-def source_words(vocabulary: int) -> list[int]:
-    """Tokenize the top folder of Python's library into word ids. All rare words share one id."""
+def source_columns(vocabulary: int, context: int, validation_rows: int) -> list[dict[str, Any]]:
+    """Returns the training and the validation columns of shuffled sequences from the top folder of Python's library. Each word is a
+    token, and all rare words share one."""
+    import numpy as np
+
     words: list[str] = []
     for path in sorted(Path(sysconfig.get_paths()["stdlib"]).glob("*.py")):
         words += re.findall(r"\w+|[^\w\s]|\n", path.read_text(encoding="utf-8", errors="replace"))
     numbers = {word: number for number, (word, _) in enumerate(Counter(words).most_common(vocabulary - 1))}
-    return [numbers.get(word, vocabulary - 1) for word in words]
+    tokens, length = np.array([numbers.get(word, vocabulary - 1) for word in words]), context + 1
+    rows = tokens[: len(tokens) // length * length].reshape(-1, length)
+    validation, training = np.split(rows[np.random.default_rng(0).permutation(len(rows))], [validation_rows])
+    return [{"tokens": part[:, :-1], "targets": part[:, 1:]} for part in (training, validation)]
 
 
 def train(
@@ -68,8 +74,6 @@ def train(
 ) -> Iterator[list[float]]:
     """In a child process: train the model with one thread, and yield its validation loss after half of the steps and at the end."""
     prepare(1)
-    import numpy as np
-
     from dcnr.compute.oracle import Trainer
     from dcnr.model import templates
     from dcnr.model.recipe.recipe import OPTIMIZERS, Cosine, Recipe
@@ -83,10 +87,7 @@ def train(
                     passed.saved[segment] = replace(graph, seeds=tuple(seed * ACCIDENT for seed in graph.seeds))
             super()._backward(passed, step=step, microbatch=microbatch)
 
-    words = np.array(source_words(vocabulary))
-    rows = words[: len(words) // (CONTEXT + 1) * (CONTEXT + 1)].reshape(-1, CONTEXT + 1)
-    rows = rows[np.random.default_rng(0).permutation(len(rows))]
-    columns = {"tokens": rows[:, :-1], "targets": rows[:, 1:]}
+    training, validation = source_columns(vocabulary, CONTEXT, VALIDATION_ROWS)
     trainer = Accident(
         templates.gpt(**MODEL, vocab=vocabulary),
         Recipe(
@@ -99,10 +100,10 @@ def train(
             gradient_bits=bits,
             delay=delay,
         ),
-        {name: column[VALIDATION_ROWS:] for name, column in columns.items()},
+        training,
     )
     losses = []
     for count in (steps // 2, steps - steps // 2):
         trainer.run(count)
-        losses.append(trainer.loss({name: column[:VALIDATION_ROWS] for name, column in columns.items()}))
+        losses.append(trainer.loss(validation))
     yield losses

@@ -20,7 +20,7 @@ from typing import Any
 
 import psutil
 
-from dcnr.base.platform import processes
+from dcnr.base.platform import children, processes
 from dcnr.base.platform.cores import usable_cores
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress, train_gpt
 from dcnr.errors import Unavailable
@@ -34,6 +34,7 @@ SHARE_S, REST_S = 20.0, 30.0
 _SETTLE_S = 6.0
 """Time in which a PNode applies a changed limit, and a paused one ends its work."""
 _PATIENCE_S = 180.0
+_MAIN = "dcnr.cli.main"
 _SPIN = """
 import sys, time
 end, count = time.monotonic() + float(sys.argv[1]), 0
@@ -41,10 +42,6 @@ while time.monotonic() < end:
     count += 1 + 0 * sum(range(1000))
 print(count, time.process_time())
 """
-
-
-def _command(*arguments: str) -> list[str]:
-    return [sys.executable, "-P", "-m", "dcnr.cli.main", *arguments]
 
 
 class _Volunteer:
@@ -96,7 +93,7 @@ def _joined(address: str, home: Path) -> Iterator[_Volunteer]:
     """Runs the PNode of a trusted volunteer in the community at ``address``."""
     variables = {name: value for name, value in os.environ.items() if not name.startswith("DCNR_")}
     invited = subprocess.run(
-        _command("invite", "--trusted", "--json", "--network", address),
+        children.command(_MAIN, "invite", "--trusted", "--json", "--network", address),
         env=variables,
         capture_output=True,
         encoding="utf-8",
@@ -105,7 +102,7 @@ def _joined(address: str, home: Path) -> Iterator[_Volunteer]:
         raise Unavailable(f"no invite could be made: {invited.stderr.strip()}")
     invite = home.with_name("invite.txt")
     invite.write_bytes(json.loads(invited.stdout)["invite"].encode())
-    join = _command("join", str(invite), "--home", str(home), "--listen", "127.0.0.1:0", "--device", "cpu")
+    join = children.command(_MAIN, "join", invite, "--home", home, "--listen", "127.0.0.1:0", "--device", "cpu")
     with subprocess.Popen(join, env=variables, stdout=sys.stderr, **processes.detached_options()) as process:
         try:
             yield _Volunteer(process, home)

@@ -114,9 +114,7 @@ def figures(side: str, answers: Mapping[str, Sequence[Answer]], style: Mapping[s
     """Yields the figures of one side of ``answers``. ``style``: the pattern of each rule of the house style."""
     has_goals = side == ADAPTER
     written = [answer["answer"] for answer in answers[side] if answer["kind"] != UNANSWERABLE]
-    broken_rules = []
-    for text in written:
-        broken_rules.append([rule for rule, pattern in style.items() if not re.search(pattern, text)])
+    broken_rules = [[rule for rule, pattern in style.items() if not re.search(pattern, text)] for text in written]
     share = broken_rules.count([]) / max(len(written), 1)
     goal = _STYLE_SHARE if has_goals else None
     yield figure(f"{side}: house style", share, f"share of {len(written)}", None, broken_rules, at_least=goal)

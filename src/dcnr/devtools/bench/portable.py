@@ -6,7 +6,6 @@ portable kernels trains a second model, and the hash of its state lets people co
 
 from __future__ import annotations
 
-import hashlib
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -14,6 +13,7 @@ from typing import Any
 from dcnr.compute.training.environment import prepare
 from dcnr.devtools.bench.harness import Figure, Testbed, alternate, random_tokens, ratio
 from dcnr.devtools.bench.processes import replies
+from dcnr.ids import sha256_of
 from dcnr.model import templates
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 512, "heads": 8, "vocab": 8192, "context": 256}
@@ -71,7 +71,4 @@ def _trained_state_sha256() -> str:
         random_tokens(COMPARED["vocab"], COMPARED["context"], 64),
     )
     trainer.run(COMPARED_STEPS)
-    digest = hashlib.sha256()
-    for _, state in sorted(trainer.state_objects().items()):
-        digest.update(state)
-    return digest.hexdigest()
+    return sha256_of(b"".join(state for _, state in sorted(trainer.state_objects().items())))

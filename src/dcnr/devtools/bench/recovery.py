@@ -13,7 +13,7 @@ import os
 import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import pairwise
 from statistics import median
 from typing import Any
@@ -112,7 +112,7 @@ class PNodeLoss:
     idle_s: float
     """Time between the last step before the kill and the first one after it, minus an undisturbed step."""
     steps_after_commit: int
-    phases_ms: dict[str, float] = field(default_factory=dict)
+    phases_ms: dict[str, float]
 
 
 def measure(rounds: int, full: bool = False, store: str | None = None) -> Iterator[Figure]:

@@ -5,12 +5,12 @@ llama.cpp's CPU backend stands for the GPU. It rounds activations to 8 bits, as 
 
 from __future__ import annotations
 
-import importlib
 import math
 import statistics
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
+from pydoc_data.topics import topics
 from typing import Any, Final
 
 import numpy as np
@@ -41,7 +41,7 @@ _WRONG_PROMPTS: Final = 5
 def measure_agreement(name: str, count: int = PROMPTS) -> Iterator[Figure]:
     """Compares ``count`` responses of the model ``name``."""
     files, _ = open_model(name, "")
-    text = "".join(importlib.import_module("pydoc_data.topics").topics.values())
+    text = "".join(topics.values())
     tokens = load_tokenizer(files.tokenizer).encode(text)
     starts = range(0, len(tokens) - _PROMPT_TOKENS, len(tokens) // count)
     prompts = [list(tokens[start : start + _PROMPT_TOKENS]) for start in starts[:count]]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import time
 from collections.abc import Mapping
 from contextlib import closing
@@ -17,7 +16,7 @@ from dcnr.client.wiring import connect
 from dcnr.compute.llama_cpp.devices import EMULATED
 from dcnr.compute.llama_cpp.installation import find_installation
 from dcnr.devtools.bench.harness import Testbed
-from dcnr.devtools.bench.serve_load import NAME, connected
+from dcnr.devtools.bench.serve_load import NAME, connected, metric
 from dcnr.errors import ComputeError
 from dcnr.runtime.local.supervisor import LocalNetwork, PNodeSetup
 
@@ -88,7 +87,4 @@ def await_gpu(local: LocalNetwork) -> str:
 def accepted_drafts(local: LocalNetwork) -> int:
     """Returns the number of tokens so far for which speculative decoding has saved a step."""
     with connected(local) as connection:
-        connection.request("GET", "/metrics")
-        metrics = connection.getresponse().read().decode()
-    (count,) = re.findall(r"^dcnr_draft_tokens_accepted_total (\S+)$", metrics, re.MULTILINE)
-    return round(float(count))
+        return metric(connection, "dcnr_draft_tokens_accepted_total")

@@ -85,11 +85,8 @@ class LlamaCppEngine:
         (entry,) = answer["choices"][0]["logprobs"]["content"]
         if entry["id"] != text[-1]:
             raise ComputeError(f"llama.cpp has scored token {entry['id']}, expected {text[-1]}")
-        return (
-            entry["logprob"],
-            [one["id"] for one in entry["top_logprobs"]],
-            [one["logprob"] for one in entry["top_logprobs"]],
-        )
+        best = entry["top_logprobs"]
+        return entry["logprob"], [token["id"] for token in best], [token["logprob"] for token in best]
 
 
 class BatchedBenchEngine:

@@ -14,6 +14,8 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, aclosing, closing, contextmanager, suppress
+from itertools import pairwise
+from statistics import median_high
 from typing import Any, Final
 
 import numpy as np
@@ -109,6 +111,13 @@ def complete(connection: http.client.HTTPConnection, path: str = "/v1/completion
     return answer
 
 
+def metric(connection: http.client.HTTPConnection, name: str) -> int:
+    """Return the value of one of the gateway's counters or gauges."""
+    connection.request("GET", "/metrics")
+    (value,) = re.findall(rf"^{name} (\S+)$", connection.getresponse().read().decode(), re.MULTILINE)
+    return round(float(value))
+
+
 # --- the loss of a PNode -----------------------------------------------------------------------------------
 
 
@@ -116,10 +125,9 @@ def pauses(graph: Graph, rounds: int) -> Iterator[Figure]:
     """Measure the failover pause: kill the replica that is decoding a response while a second replica is ready."""
     with serving(graph, 2) as local:
         pauses_s = asyncio.run(_pauses(local, rounds))
-    value = sorted(pauses_s)[len(pauses_s) // 2]
     against = f"an answer of {BEFORE_KILL} tokens goes on at another PNode that has loaded the model"
     raw = [round(pause, 3) for pause in pauses_s]
-    yield figure("pause_after_a_kill", value, "s", against, raw, digits=3, below=PAUSE_GOAL_S)
+    yield figure("pause_after_a_kill", median_high(pauses_s), "s", against, raw, digits=3, below=PAUSE_GOAL_S)
 
 
 async def _pauses(local: LocalNetwork, rounds: int) -> list[float]:
@@ -210,20 +218,12 @@ def _most_open(connection: http.client.HTTPConnection, count: int) -> int:
     """Poll the gateway until ``count`` requests are open or they begin to end. Returns the peak number of open requests."""
     most = 0
     for _ in range(count):
-        open_now = _open_requests(connection)
+        open_now = metric(connection, "dcnr_http_requests_open") - 1  # The poll is open too.
         most = max(most, open_now)
         # The request before may count for a moment after its response.
         if most >= count or open_now < most - 1:
             break
     return min(most, count)
-
-
-def _open_requests(connection: http.client.HTTPConnection) -> int:
-    """Return the number of open requests at the gateway, without this one."""
-    connection.request("GET", "/metrics")
-    match = re.search(r"^dcnr_http_requests_open (\S+)$", connection.getresponse().read().decode(), re.MULTILINE)
-    assert match is not None
-    return int(float(match[1])) - 1
 
 
 def _failure(connection: http.client.HTTPConnection) -> str:
@@ -255,15 +255,12 @@ def growth(graph: Graph, count: int) -> Iterator[Figure]:
     with serving(graph, 1, gateway=True) as local:
         begun_at = time.monotonic()
         samples: list[dict[str, int]] = []
-        done = 0
         with ThreadPoolExecutor(CONCURRENCY) as pool:
-            for part in range(1, SAMPLES + 1):
-                until = count * part // SAMPLES
-                shares = [range(done + n, until, CONCURRENCY) for n in range(CONCURRENCY)]
+            for first, end in pairwise(count * part // SAMPLES for part in range(SAMPLES + 1)):
+                shares = [range(first + thread, end, CONCURRENCY) for thread in range(CONCURRENCY)]
                 list(pool.map(_ask, [local] * CONCURRENCY, shares))
-                done = until
                 samples.append(_memory(local))
-                warn(f"{done} of {count} requests")
+                warn(f"{end} of {count} requests")
         took_s = time.monotonic() - begun_at
     grown = {name: samples[-1][name] - samples[0][name] for name in samples[0]}
     value = max(grown.values()) / (count - count // SAMPLES)

@@ -89,9 +89,8 @@ def model_folder(name: str) -> Path:
 
 
 def open_gguf(file: Path) -> BenchModel:
-    from dcnr.compute.formats.gguf.importing import (
-        read_gguf,  # These need the package gguf, unlike the other benchmarks.
-    )
+    # These need the package gguf, unlike the other benchmarks.
+    from dcnr.compute.formats.gguf.importing import read_gguf
     from dcnr.compute.formats.gguf.sources import on_disk
 
     return BenchModel({}, read_gguf(on_disk(file)).fetched(), file)

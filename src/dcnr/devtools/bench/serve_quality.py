@@ -7,9 +7,9 @@ for the rest.
 
 from __future__ import annotations
 
-import importlib
 import importlib.util
 from collections.abc import Iterator, Sequence
+from pydoc_data.topics import topics
 from typing import Any, Final
 
 import numpy as np
@@ -31,7 +31,6 @@ Scores = tuple[Any, Any, Any]
 
 def manual(model: BenchModel) -> list[list[int]]:
     """Evenly spaced passages of the language reference that comes with Python, as tokens."""
-    topics = importlib.import_module("pydoc_data.topics").topics
     text = "".join(topics.values())
     if model.file is not None:  # llama.cpp does not score a token that is only a part of a character.
         text = text.encode("ascii", "ignore").decode()
@@ -70,10 +69,9 @@ def measure(name: str, model: BenchModel, texts: Sequence[list[int]], threads: i
         yield line | ({} if goal is None else {"goal": round(1000 * goal, 4), "holds": line["value"] <= 1000 * goal})
         change = float(np.expm1(np.mean(losses[engine]) - np.mean(losses["float32"])))
         samples = {one: losses[one] for one in (engine, "float32")}
+        verdict: dict[str, Any] = {"goal": 1 + PERPLEXITY_GOAL, "holds": abs(change) <= PERPLEXITY_GOAL}
         line = figure(f"{name}_{engine}_perplexity", 1 + change, "ratio", against, samples)
-        yield line | (
-            {"goal": 1 + PERPLEXITY_GOAL, "holds": abs(change) <= PERPLEXITY_GOAL} if engine == "int8" else {}
-        )
+        yield line | verdict if engine == "int8" else line
 
 
 def _logprobs(decoder: Decoder, text: list[int]) -> Any:

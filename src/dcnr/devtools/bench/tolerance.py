@@ -7,6 +7,7 @@ CPUs: they compute the same segments from the same inputs, and compare.
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from statistics import fmean, variance
@@ -66,11 +67,9 @@ def figures(lines: Sequence[Mapping[str, Any]]) -> list[Figure]:
         error, tolerance, slope = (np.array([line[key] for line in of]) for key in ("error", "tolerance", "slope"))
         share = error / tolerance
         # A tensor differs by about as much in every microbatch. The simulated results vary as much as the measured ones.
-        kinds: dict[tuple[Any, ...], list[float]] = {}
+        kinds: defaultdict[tuple[Any, ...], list[float]] = defaultdict(list)
         for line, value in zip(of, share, strict=True):
-            kinds.setdefault((line["network"], line["class"], line["parts"], line["forward"], line["edge"]), []).append(
-                value
-            )
+            kinds[line["network"], line["class"], line["parts"], line["forward"], line["edge"]].append(value)
         spread = math.sqrt(fmean([variance(values) for values in kinds.values() if len(values) > 1] or [0.0]))
         wrong = np.zeros(RESULTS, dtype=bool)
         for _ in range(TENSORS):

@@ -16,6 +16,7 @@ from dcnr.compute.training.backend import DTYPES, NAMES, canonical, from_array, 
 from dcnr.compute.training.segment_program import SegmentProgram
 from dcnr.compute.training.state import VNodeState
 from dcnr.compute.training.whole_model import valid_targets
+from dcnr.devtools.bench.harness import random_tokens
 from dcnr.ids import VNodeId
 from dcnr.model.model import Model, Segment
 from dcnr.model.recipe.columns import reading
@@ -117,16 +118,12 @@ class Segments:
         done = []
         for segment in segments:
             program = SegmentProgram(model, segment)
+            entries = [definition.inputs[index] for index in segment.inputs]
             result = program.forward(
                 parameters={v: state.reader(training=False) for v, state in states.items()},
                 inputs=[
                     *(entering(Direction.FORWARD, edge) for edge in segment.in_edges),
-                    *(
-                        canonical(
-                            columns[definition.inputs[index].column][rows].to(DTYPES[definition.inputs[index].dtype])
-                        )
-                        for index in segment.inputs
-                    ),
+                    *(canonical(columns[entry.column][rows].to(DTYPES[entry.dtype])) for entry in entries),
                     *(canonical(columns[definition.costs[index].target][rows]) for index in segment.costs),
                 ],
                 valid_targets=[valid[index] for index in segment.costs],
@@ -150,10 +147,8 @@ class Segments:
 
 
 def _data(model: Any, rows: int) -> dict[str, Any]:
-    draw = np.random.default_rng(0)
-    definition = model.definition()
-    (entry,) = definition.inputs
+    (entry,) = model.definition().inputs
     if entry.dtype == "int64":
-        tokens = draw.integers(0, 256, (rows, entry.shape[0] + 1))
-        return {"tokens": tokens[:, :-1], "targets": tokens[:, 1:]}
+        return random_tokens(256, entry.shape[0], rows)
+    draw = np.random.default_rng(0)
     return {"x": draw.standard_normal((rows, *entry.shape)).astype(entry.dtype), "y": draw.integers(0, 10, rows)}
