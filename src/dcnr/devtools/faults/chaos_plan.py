@@ -83,8 +83,7 @@ def parse_kinds(text: str | None, *, cuttable: bool) -> tuple[str, ...]:
     if text is None:
         return tuple(kind for kind in KINDS if cuttable or kind != "partition")
     kinds = tuple(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
-    unknown = [kind for kind in kinds if kind not in KINDS]
-    if unknown or not kinds:
+    if not kinds or any(kind not in KINDS for kind in kinds):
         raise UsageError(f"--faults takes any of {', '.join(KINDS)}, found {text!r}")
     if "partition" in kinds and not cuttable:
         raise UsageError(

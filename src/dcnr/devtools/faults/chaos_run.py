@@ -299,11 +299,9 @@ class ChaosRun:
     def _collect(self, step: int | None) -> RecordedSteps:
         """Collect the steps between the checkpoint of ``step`` (``None`` = the newest) and the checkpoint before it."""
         if step is None:
-            commits = [commit.step for commit in self._run.files().commits]
-            step = max(commits, default=0)
+            step = max((commit.step for commit in self._run.files().commits), default=0)
         return collect(self._net, self._run, max(0, step - 1), step)
 
     def _add(self, recorded: RecordedSteps) -> None:
         self.recorded.append(recorded)
-        passed = [at_s for at_s in self._windows if at_s <= self._now()]
-        del self._windows[: len(passed)]
+        self._windows = [at_s for at_s in self._windows if at_s > self._now()]

@@ -108,8 +108,8 @@ class Findings:
                 f"{self.name(peer)} IS CAUGHT: {self.names(auditors)} have computed {steps} again from what it had received. They agree "
                 "with each other, but not with what it has signed"
             ]
-        self.passed += values["result"] == PASSED
         if values["result"] == PASSED:
+            self.passed += 1
             # Afterwards they would only repeat themselves.
             return [] if self.auditors else [f"{self.names(auditors)} audited {steps} of {self.name(peer)}: correct"]
         return [f"{steps} of {self.name(peer)} could not be audited: {values['reason'] or 'no other PNode was free'}"]

@@ -260,12 +260,9 @@ class DemoRun:
 
     def _placed(self, event: Placed) -> None:
         placement = {VNodeId(vnode): peer for vnode, peer in event.vnodes.items()}
-        by_peer: dict[str, list[str]] = {}
-        for vnode, peer in placement.items():
-            by_peer.setdefault(peer, []).append(vnode)
         hosts = [segment.host for segment in self._model.segments(placement)]
         for row in self._rows:
-            row.vnodes = by_peer.get(row.peer, [])
+            row.vnodes = [vnode for vnode, peer in placement.items() if peer == row.peer]
             row.segments = hosts.count(row.peer)
         if self.results.killed is not None and not self.results.placed_again:
             self.results.placed_again = True
@@ -291,14 +288,10 @@ class DemoRun:
         return max(self._rows, key=lambda row: (len(row.vnodes), -row.number))
 
     def _key(self, character: str) -> None:
-        if character == "k" and self.results.killed is None:
-            self._choosing = True
-        elif self._choosing and character.isdigit() and 1 <= int(character) <= len(self._rows):
-            self._choosing = False
-            if self.results.killed is None:
-                self._kill(self._rows[int(character) - 1])
-        else:
-            self._choosing = False
+        can_kill, was_choosing = self.results.killed is None, self._choosing
+        self._choosing = can_kill and character == "k"
+        if can_kill and was_choosing and character.isdigit() and 1 <= int(character) <= len(self._rows):
+            self._kill(self._rows[int(character) - 1])
 
     def _kill(self, row: PNodeRow) -> None:
         self._local.kill(row.number - 1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -46,11 +47,7 @@ class PNodeRow:
 
 def summarise(vnodes: Iterable[str]) -> str:
     """Abbreviate a list of VNodes, as in ``embedder block_0 (9) head``: each block becomes one word, at its first VNode's position."""
-    counts: dict[str, int] = {}
-    for vnode in vnodes:
-        numbered = re.match(r"(.*?\d+)[_./-]", vnode)
-        word = numbered[1] if numbered else vnode
-        counts[word] = counts.get(word, 0) + 1
+    counts = Counter(block[1] if (block := re.match(r"(.*?\d+)[_./-]", vnode)) else vnode for vnode in vnodes)
     return " ".join(word if count == 1 else f"{word} ({count})" for word, count in counts.items())
 
 
