@@ -93,7 +93,7 @@ def run(
 
 
 def _program_file(sources: Path) -> Path:
-    return sources / "dcnr" / "kernels" / "program.py"
+    return sources / "dcnr" / "compute" / "kernels" / "program.py"
 
 
 def slowed(call: Call, fast_thread: int, target: Target) -> Call:
