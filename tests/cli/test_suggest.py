@@ -8,7 +8,7 @@ from dcnr.cli.planning.memory import fitting, inference_bytes
 from dcnr.cli.planning.recommended import RECOMMENDED, in_q4_k_m
 from dcnr.cli.planning.suggestions import fine_tuning_forecast, serving_forecast, stored_bytes
 from dcnr.model.analysis import analyse
-from dcnr.model.io.yaml_file import dump_network
+from dcnr.model.io.yaml_file import dump_definition
 from dcnr.model.tensor_types import without_tensor_types
 from dcnr.orchestrator.placement.problem import Candidate
 from tests.cli.test_plan import told
@@ -93,7 +93,7 @@ def test_the_command_agrees_with_dcnr_plan(tmp_path, monkeypatch, model):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(recommended, "RECOMMENDED", {"small": SHALLOW, "wide": SHALLOW | {"hidden_size": 16_384}})
     (tmp_path / "pnodes.yaml").write_text("- {name: laptop, memory: 2GiB, gflops: 100, threads: 2}")
-    (tmp_path / "model.yaml").write_text(dump_network(model.definition))
+    (tmp_path / "model.yaml").write_text(dump_definition(model.definition))
     small, wide = told("model", "suggest", "--pnodes", "pnodes.yaml")["models"]
     planning = "plan", "model.yaml", "--lora", "--pnodes", "pnodes.yaml", "--batch-size", "8", "--steps", "113"
     planned = told(*planning)

@@ -373,13 +373,13 @@ def test_debug_gives_the_traceback() -> None:
 
 
 def test_templates_are_network_files() -> None:
-    from dcnr.model.io.yaml_file import load_network
+    from dcnr.model.io.yaml_file import load_definition
 
     gpt = dcnr("model", "template", "gpt", "--preset", "demo", "--layers", "2")
     assert gpt.exit_code == 0
-    definition = load_network(gpt.stdout)
+    definition = load_definition(gpt.stdout)
     assert sum(node.type == "attention" for node in definition.nodes) == 2
-    mlp = load_network(
+    mlp = load_definition(
         dcnr("model", "template", "mlp", "--inputs", "3", "--dim", "5", "--layers", "2", "--outputs", "4").stdout
     )
     assert [n.config["out_dim"] for n in mlp.nodes if n.type == "linear"] == [5, 5, 4]

@@ -126,7 +126,7 @@ class FakeNetwork:
     def toolkit(self) -> Toolkit:
         from dcnr.compute.datasets.tables.rows import read_rows
         from dcnr.compute.datasets.text import load_tokenizer, prepare_text
-        from dcnr.model.io.yaml_file import load_network
+        from dcnr.model.io.yaml_file import load_definition
 
         def prepare(source: Any, reading: ReadOptions, progress: Progress) -> Any:
             return prepare_text(
@@ -140,7 +140,7 @@ class FakeNetwork:
             )
 
         def load(path: Path) -> Definition:
-            return load_network(path)
+            return load_definition(path)
 
         return Toolkit(
             verify=verify,
@@ -149,5 +149,5 @@ class FakeNetwork:
             prepare=prepare,
             read_rows=read_rows,
             load_tokenizer=load_tokenizer,
-            load_network=load,
+            load_definition=load,
         )

@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 
 from dcnr.client.blocking import Client, Run
-from dcnr.client.connect import AsyncClient, is_network_file
+from dcnr.client.connect import AsyncClient, is_model_file
 from dcnr.client.run import AsyncRun
 from dcnr.errors import (
     InvalidData,
@@ -201,10 +201,10 @@ def test_data_that_is_nothing_is_refused_with_its_name() -> None:
 
 
 def test_a_network_may_be_a_file_or_a_name(tmp_path: Path) -> None:
-    from dcnr.model.io.yaml_file import dump_network
+    from dcnr.model.io.yaml_file import dump_definition
 
     file = tmp_path / "gpt.yaml"
-    file.write_text(dump_network(GPT.definition()))
+    file.write_text(dump_definition(GPT.definition()))
     fake = trainable()
     assert ask(fake, lambda net: net.create_network(file)) == "net-id"
     assert isinstance(fake.asked[-1], CreateNetwork)
@@ -562,4 +562,4 @@ def test_the_blocking_client_takes_the_arguments_of_the_asynchronous_one() -> No
 
 @pytest.mark.parametrize("name", ["", ".", "gpt", "openai-community/gpt2"])
 def test_what_is_no_file_may_be_a_name(name: str) -> None:
-    assert not is_network_file(Path(name))
+    assert not is_model_file(Path(name))

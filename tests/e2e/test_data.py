@@ -18,7 +18,7 @@ from dcnr.client.blocking import Client
 from dcnr.compute.datasets.text import load_tokenizer
 from dcnr.compute.oracle import Trainer
 from dcnr.errors import InvalidData, UsageError
-from dcnr.model.io.yaml_file import dump_network
+from dcnr.model.io.yaml_file import dump_definition
 from dcnr.model.recipe.dataset import Manifest, shard_key, tokenizer_key
 from dcnr.protocol.messages import RowsRef
 from dcnr.protocol.session.events import Evaluated, StepDone
@@ -319,7 +319,7 @@ def losses_of(printed: list[dict[str, Any]]) -> list[float]:
 
 def test_whole_numbers_of_a_csv_fit_real_inputs(run: Any, tmp_path: Path) -> None:
     """Also those of a dataset, of which a converted copy is stored."""
-    (tmp_path / "net.yaml").write_text(dump_network(dcnr.templates.mlp(2, [4], 1).definition()))
+    (tmp_path / "net.yaml").write_text(dump_definition(dcnr.templates.mlp(2, [4], 1).definition()))
     (tmp_path / "whole.csv").write_text("x.0,x.1,y\n" + "1,2,3\n4,5,6\n" * 20)
     training = ["train", tmp_path / "net.yaml", "--steps", "1", *SIZES]
     losses = [losses_of(lines(run(*training, "--data", tmp_path / "whole.csv", "--json")))]
@@ -457,7 +457,7 @@ def test_predictions_have_the_names_of_the_classes(run: Any, tmp_path: Path) -> 
 
 def test_training_on_a_table_tells_what_was_left_out(run: Any, tmp_path: Path) -> None:
     """Also where the network then misses the column."""
-    (tmp_path / "net.yaml").write_text(dump_network(dcnr.templates.mlp(2, [4], 1).definition()))
+    (tmp_path / "net.yaml").write_text(dump_definition(dcnr.templates.mlp(2, [4], 1).definition()))
     (tmp_path / "table.csv").write_text("x.0;x.1;y.0;name\n" + "5,1;3,5;0,5;setosa\n4,9;3,1;1,5;virginica\n" * 20)
     (tmp_path / "labels.csv").write_text("x.0;x.1;y\n" + "5,1;3,5;setosa\n4,9;3,1;virginica\n" * 20)
     trained, refused = (

@@ -18,7 +18,7 @@ from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import Definition, Position, canonical_json
-from dcnr.model.io.yaml_file import dump_network, load_network
+from dcnr.model.io.yaml_file import dump_definition, load_definition
 from dcnr.model.rewrite import TRAINING, rewritten
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
@@ -273,7 +273,7 @@ def test_mlp():
     ],
 )
 def test_examples_are_the_templates(file, graph):
-    assert load_network(EXAMPLES / file) == graph.definition()
+    assert load_definition(EXAMPLES / file) == graph.definition()
 
 
 def views() -> Graph:
@@ -376,7 +376,7 @@ def test_an_input_may_be_a_single_number() -> None:
     definition = g.definition()
     assert definition.inputs[0].shape == ()
     assert analyse(definition).vnodes[VNodeId("e")].outputs[0].shape == (3,)
-    assert load_network(dump_network(definition)) == definition
+    assert load_definition(dump_definition(definition)) == definition
     limited = Graph("limited")
     with pytest.raises(InvalidNetwork, match=r"found input \[\] int64, expected \[T\] with T <= 5"):
         limited.embedder(limited.input("class", [], "int64"), vocab_size=4, dim=3, seq_len=5)

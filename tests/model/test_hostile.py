@@ -25,7 +25,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.checks import MORE
 from dcnr.model.graph import canonical_json, from_canonical_json
 from dcnr.model.io import yaml_file
-from dcnr.model.io.yaml_file import load_network
+from dcnr.model.io.yaml_file import load_definition
 from dcnr.model.model import Model
 from dcnr.model.types import PROBLEM_MOST
 from tests.model.test_yaml_network import FILE
@@ -45,7 +45,7 @@ def peak_bytes(work: Callable[[], object]) -> int:
 
 def refused(text: str) -> tuple[str, ...]:
     with pytest.raises(InvalidNetwork) as caught:
-        load_network(text)
+        load_definition(text)
     return caught.value.problems
 
 
@@ -83,7 +83,7 @@ def test_a_file_over_the_limit_is_not_read_to_its_end(tmp_path: Path) -> None:
 
     def load() -> None:
         with pytest.raises(InvalidNetwork, match=r"^long.yaml: found more than 4.0 MiB"):
-            load_network(path)
+            load_definition(path)
 
     assert peak_bytes(load) < 3 * LIMITS.definition_bytes
 
@@ -111,7 +111,7 @@ def test_as_many_nodes_as_allowed_and_not_one_more(monkeypatch: pytest.MonkeyPat
     assert LIMITS.network_nodes == 10_000
     monkeypatch.setattr(checks, "LIMITS", replace(LIMITS, network_nodes=1000))
     text = chain(1000, "".join(f"- {{from: n{i}, to: n{i + 1}}}\n" for i in range(999)))
-    assert peak_bytes(lambda: load_network(text)) < 10 << 20
+    assert peak_bytes(lambda: load_definition(text)) < 10 << 20
     assert refused(text.replace("edges:", "- {id: more, type: relu}\nedges:")) == (
         "nodes: found 1001, expected at most 1000",
     )
@@ -168,7 +168,7 @@ def test_a_name_is_compared_in_full_with_few_and_never_with_long_ones(monkeypatc
 @cache
 def written() -> bytes:
     """To read the file takes longer than all that is tested with it."""
-    return canonical_json(load_network(FILE))
+    return canonical_json(load_definition(FILE))
 
 
 def on_the_wire(change: Callable[[Any], None]) -> Model:
@@ -284,7 +284,7 @@ def accepted_or_refused(data: bytes) -> None:
         path.write_bytes(data)
         problems: tuple[str, ...] = ()
         try:
-            definition = load_network(path)
+            definition = load_definition(path)
         except InvalidNetwork as error:
             problems = error.problems or ("",)
         else:

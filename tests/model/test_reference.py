@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.model.io.yaml_file import load_network
+from dcnr.model.io.yaml_file import load_definition
 from dcnr.model.node_type import Key, NodeType
 from dcnr.model.reference import as_markdown, default, values, worked_out, yaml_example
 from dcnr.model.types import BUILT_IN, CATALOGUE, COMMON_KEYS
@@ -73,7 +73,7 @@ def entry(kind: NodeType) -> str:
 @pytest.mark.parametrize("kind", BUILT_IN, ids=lambda kind: kind.name)
 def test_every_example_is_a_network(kind: NodeType) -> None:
     assert yaml_example(kind) in DOCUMENT.read_text()
-    definition = load_network(entry(kind))
+    definition = load_definition(entry(kind))
     assert definition.nodes[0].type == kind.name
 
 

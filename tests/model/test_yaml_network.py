@@ -11,7 +11,7 @@ from dcnr.errors import InvalidNetwork, UsageError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import MetricSpec, Node, Position, canonical_json, from_canonical_json
-from dcnr.model.io.yaml_file import dump_network, load_analysed, load_network
+from dcnr.model.io.yaml_file import dump_definition, load_analysed, load_definition
 from tests.model.graphs import entry, network, node
 
 FILE = """\
@@ -47,7 +47,7 @@ metrics:
 
 def problems(text: str) -> tuple[str, ...]:
     with pytest.raises(InvalidNetwork) as caught:
-        load_network(text)
+        load_definition(text)
     return caught.value.problems
 
 
@@ -55,12 +55,12 @@ def problems(text: str) -> tuple[str, ...]:
 def test_a_file_is_analysed_as_its_definition_is():
     """Which is what everybody else has."""
     for file in sorted((Path(__file__).parents[2] / "examples").glob("*.yaml")):
-        once, twice = load_analysed(file), analyse(load_network(file))
+        once, twice = load_analysed(file), analyse(load_definition(file))
         assert (once.definition, once.vnodes, once.groups) == (twice.definition, twice.vnodes, twice.groups)
 
 
 def test_a_file_in_the_contracts_form():
-    definition = load_network(FILE)
+    definition = load_definition(FILE)
     assert [node.id for node in definition.nodes] == ["embedder", "on", "no", "loss"]
     assert definition.nodes[0].config["vocab_size"] == 9
     assert definition.nodes[1].config == {"dim": 4}, "1e-5 is a number, and the default"
@@ -83,24 +83,24 @@ def test_a_file_in_the_contracts_form():
     ],
 )
 def test_precision_has_one_canonical_form(written: str, precision: str, param_precision: str):
-    definition = load_network(FILE.replace("precision: float32", written))
+    definition = load_definition(FILE.replace("precision: float32", written))
     assert (definition.precision, definition.param_precision) == (precision, param_precision)
-    assert load_network(dump_network(definition)) == definition
+    assert load_definition(dump_definition(definition)) == definition
     assert from_canonical_json(canonical_json(definition)) == definition
     assert (b"param_precision" in canonical_json(definition)) == bool(param_precision)
 
 
 def test_from_a_path(tmp_path: Path):
     (tmp_path / "net.yaml").write_text(FILE)
-    assert load_network(tmp_path / "net.yaml") == load_network(FILE)
+    assert load_definition(tmp_path / "net.yaml") == load_definition(FILE)
     with pytest.raises(UsageError, match=r"cannot read model file .*absent"):
-        load_network(tmp_path / "absent.yaml")
+        load_definition(tmp_path / "absent.yaml")
     (tmp_path / "net.yaml").write_bytes(f"# Größe\n{FILE}".encode("cp1252"))
-    assert load_network(tmp_path / "net.yaml") == load_network(FILE)
+    assert load_definition(tmp_path / "net.yaml") == load_definition(FILE)
     (tmp_path / "bytes.yaml").write_bytes("# Größe\nname: ".encode() + b"\xff\n")
     said = r"bytes\.yaml, line 2: found the byte 0xff.*save it as UTF-8"
     with pytest.raises(InvalidNetwork, match=said):
-        load_network(tmp_path / "bytes.yaml")
+        load_definition(tmp_path / "bytes.yaml")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
@@ -108,17 +108,17 @@ def test_from_a_path(tmp_path: Path):
 def test_every_unicode_encoding(tmp_path: Path, encoding: str, mark: str):
     path = tmp_path / "net.yaml"
     path.write_bytes((mark + FILE).encode(encoding))
-    assert load_network(path) == load_network(FILE)
+    assert load_definition(path) == load_definition(FILE)
     if encoding != "utf-8":
         path.write_bytes((mark + "name: my-network\nx: b").encode(encoding)[:-1])
         with pytest.raises(InvalidNetwork, match=r"line 2: found the byte .* save it as UTF-8"):
-            load_network(path)
+            load_definition(path)
 
 
 @pytest.mark.parametrize(
     "definition",
     [
-        load_network(FILE),
+        load_definition(FILE),
         templates.gpt(layers=2, dim=16, heads=2, vocab=32, context=8, dropout=0.25).definition(),
         templates.mlp(3, [5], 2).definition(),
         analyse(
@@ -137,9 +137,9 @@ def test_every_unicode_encoding(tmp_path: Path, encoding: str, mark: str):
     ],
 )
 def test_round_trip(definition):
-    text = dump_network(definition)
-    assert load_network(text) == definition
-    assert analyse(load_network(text)).id == analyse(definition).id
+    text = dump_definition(definition)
+    assert load_definition(text) == definition
+    assert analyse(load_definition(text)).id == analyse(definition).id
 
 
 def test_all_problems_with_their_positions():
@@ -224,7 +224,7 @@ def test_deep_nesting_ends_early(opening):
 def test_a_list_is_no_text(key: str) -> None:
     text = f"name: x\nnodes:\n- {{id: l, type: linear, config: {{{key}: [a, b]}}}}\n"
     with pytest.raises(InvalidNetwork) as caught:
-        load_network(text)
+        load_definition(text)
     said = f"line 3, column {36 + len(key)}: VNode 'l': config key {key!r}: found a list, expected a text"
     assert said in caught.value.problems, caught.value.problems
 
@@ -233,13 +233,13 @@ def test_an_underscore_is_in_no_number() -> None:
     text = FILE.replace("weight: 1.0", "weight: 1_0")
     assert text != FILE
     with pytest.raises(InvalidNetwork, match="weight: found '1_0', expected a number"):
-        load_network(text)
+        load_definition(text)
 
 
 @pytest.mark.parametrize("character", ["\x00", "\x01", "\x1b", "\x7f", "\ufffe"])
 def test_a_character_that_is_not_allowed_has_its_place(character: str) -> None:
     with pytest.raises(InvalidNetwork) as caught:
-        load_network(f"name: x\nnodes:\n- {{id: a{character}, type: relu}}\n")
+        load_definition(f"name: x\nnodes:\n- {{id: a{character}, type: relu}}\n")
     said = f"line 3, column 9: found malformed YAML (character {character!r} is not allowed), expected a model file"
     assert caught.value.problems == (said,)
 
@@ -253,10 +253,10 @@ def test_a_character_that_is_not_allowed_has_its_place(character: str) -> None:
 )
 def test_a_pasted_invisible_character_is_refused(written: str, pasted: str, said: str) -> None:
     with pytest.raises(InvalidNetwork) as caught:
-        load_network(FILE.replace(written, pasted, 1))
+        load_definition(FILE.replace(written, pasted, 1))
     assert said in str(caught.value)
 
 
 def test_an_invisible_character_that_does_no_harm_is_not_blamed() -> None:
     text = FILE.replace("my-network", "my-network  # A\u00a0remark.")
-    assert load_network(text).name == "my-network"
+    assert load_definition(text).name == "my-network"

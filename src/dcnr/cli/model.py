@@ -12,7 +12,7 @@ from dcnr.cli import export, hub, model_check, release, suggest
 from dcnr.cli.connection import open_client
 from dcnr.cli.flags import training_flags
 from dcnr.cli.options import JsonOption, MomentumOption, NetworkOption, OptimizerOption
-from dcnr.cli.parsing import make_optimizer, read_network
+from dcnr.cli.parsing import make_optimizer, read_model_file
 from dcnr.cli.show.figures import as_json, print_figures
 from dcnr.cli.show.output import print_fields, print_json, print_result, print_table, say
 from dcnr.client.train_options import TrainOptions
@@ -50,7 +50,7 @@ def template(
 ) -> None:
     """Print a model file for a GPT, Llama or MLP, to edit or train."""
     from dcnr.model import templates
-    from dcnr.model.io.yaml_file import dump_network
+    from dcnr.model.io.yaml_file import dump_definition
 
     if preset is not None and templates.PRESETS.get(preset, ("",))[0] != kind:
         known = ", ".join(name for name, (of, *_) in templates.PRESETS.items() if of == kind) or "none"
@@ -68,7 +68,7 @@ def template(
             graph = templates.mlp(inputs, (dim or 64,) * (layers or 2), outputs, cost)
         case other:
             raise UsageError(f"unknown template {other!r}: gpt, llama or mlp")
-    say(dump_network(graph.definition()).rstrip("\n"))
+    say(dump_definition(graph.definition()).rstrip("\n"))
 
 
 @app.command("create")
@@ -78,14 +78,14 @@ def create(
     json: JsonOption = False,
 ) -> None:
     """Register a model and print its id."""
-    definition = read_network(file).definition
+    definition = read_model_file(file).definition
     with open_client(network) as net:
         created = net.create_network(definition)
     print_result(json, {"network": created}, created)
 
 
 @app.command("list")
-def list_networks(network: NetworkOption = None, json: JsonOption = False) -> None:
+def list_models(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List the registered models, then the releases. --verbose adds columns."""
     with open_client(network) as net:
         infos, releases = net.networks(), net.releases()
@@ -204,7 +204,7 @@ def analyze(
     from dcnr.model.statistics import figures
 
     recipe = TrainOptions("", "", steps=1, optimizer=make_optimizer(optimizer, momentum=momentum), **options).recipe()
-    model = read_network(file)
+    model = read_model_file(file)
     if rewrites:
         model = rewritten(model, TRAINING)
     stats = figures(

@@ -72,13 +72,13 @@ def parse_columns(given: Iterable[str]) -> dict[str, str | list[str]]:
 
 def read_model(text: str) -> Definition | str:
     """The definition in a model file, or the same text if it is a name. Raises the errors of the file."""
-    from dcnr.client.connect import is_network_file
-    from dcnr.model.io.yaml_file import load_network
+    from dcnr.client.connect import is_model_file
+    from dcnr.model.io.yaml_file import load_definition
 
-    return load_network(Path(text)) if is_network_file(Path(text)) else text
+    return load_definition(Path(text)) if is_model_file(Path(text)) else text
 
 
-def read_network(file: Path) -> Model:
+def read_model_file(file: Path) -> Model:
     """Read and analyse a model file, without rewrites."""
     from dcnr.model.io.yaml_file import load_analysed
 

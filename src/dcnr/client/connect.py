@@ -100,7 +100,7 @@ class AsyncClient(PeopleRequests):
 
     def _read_file(self, path: Path) -> Definition | None:
         """Loads a model file. Returns ``None`` if there is no such file and the path may be the name of a model."""
-        return self._toolkit.load_network(path) if is_network_file(path) else None
+        return self._toolkit.load_definition(path) if is_model_file(path) else None
 
     async def add_data(
         self,
@@ -425,7 +425,7 @@ class AsyncClient(PeopleRequests):
         return network, (await self.network(network))[1]
 
 
-def is_network_file(path: Path) -> bool:
+def is_model_file(path: Path) -> bool:
     """Whether ``path`` is a file. Raises :class:`UsageError` if it is none and cannot be the name of a model or release either.
     Releases may have names like OWNER/NAME."""
     if path.is_file():

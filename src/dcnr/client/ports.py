@@ -256,7 +256,7 @@ class Toolkit:
     read_rows: Callable[[Path, Mapping[str, tuple[str, ...]], ChooseColumns], Mapping[str, Any]]
     """Reads a file for a forward pass: an array for each input. Gets the labels that have numbers, by column."""
     load_tokenizer: Callable[[bytes], Tokenizer]
-    load_network: Callable[[Path], Definition]
+    load_definition: Callable[[Path], Definition]
     verify: Verify
     community: str = ""
     """Id of the community that the client connects to; '' = a network without TLS and identities."""

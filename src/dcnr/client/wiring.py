@@ -24,7 +24,7 @@ from dcnr.compute.datasets.preparation import PreparedDataset, shared_rows, with
 from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import PeerId
 from dcnr.model.builder import Graph
-from dcnr.model.io.yaml_file import load_network
+from dcnr.model.io.yaml_file import load_definition
 from dcnr.model.recipe.dataset import VALIDATION_SPLIT, Manifest, tokenizer_key
 from dcnr.protocol.messages import Answered, Ask, GetStatus, RowsRef, Status
 from dcnr.runtime.driver.tensors import CountedTable, NumpyBackend
@@ -329,7 +329,7 @@ TOOLKIT = Toolkit(
     prepare=_prepare,
     read_rows=_read_rows,
     load_tokenizer=_load_tokenizer,
-    load_network=load_network,
+    load_definition=load_definition,
     verify=_verify,
 )
 
@@ -401,4 +401,4 @@ def local(
 
 def load(path: str | Path) -> Graph:
     """``dcnr.load``: the graph of a model file. Raises :class:`~dcnr.errors.InvalidNetwork`."""
-    return Graph.from_definition(load_network(Path(path)))
+    return Graph.from_definition(load_definition(Path(path)))

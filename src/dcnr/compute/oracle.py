@@ -101,7 +101,7 @@ class Trainer:
         :class:`UsageError` for a model without cost or a delay that is not supported."""
         recipe.check_delay()
         names = dict.fromkeys((*rewrites, *recipe.rewrites))
-        self.model = reading(rewritten(network_of(model), names), recipe.columns)
+        self.model = reading(rewritten(model_of(model), names), recipe.columns)
         if not self.model.definition.costs:
             raise UsageError(f"model {self.model.definition.name!r} has no cost, which training needs")
         if not self.model.int8_base:
@@ -268,7 +268,7 @@ class Trainer:
             gradients.multiply()
 
 
-def network_of(model: Any) -> Model:
+def model_of(model: Any) -> Model:
     """Returns the analyzed model of a definition or a graph; an analyzed one is returned as it is."""
     if isinstance(model, Model):
         return model

@@ -119,9 +119,9 @@ class Graph:
 
     def to_yaml(self) -> str:
         """Returns the model file of this graph."""
-        from dcnr.model.io.yaml_file import dump_network
+        from dcnr.model.io.yaml_file import dump_definition
 
-        return dump_network(self.definition())
+        return dump_definition(self.definition())
 
     def to_torch(self, seed: int = 0) -> Any:
         """Returns this graph as a plain ``torch.nn.Module`` with the initial weights of a session with ``seed``."""

@@ -82,10 +82,10 @@ def offered() -> tuple[str, ...]:
     return tuple(sorted({*common, *own, *trained, _TIED_NORM} - _RELEASED_KEYS))
 
 
-def needed(networks: Iterable[Model]) -> frozenset[str]:
+def needed(models: Iterable[Model]) -> frozenset[str]:
     """Returns the node types, with this process's revisions, and the config keys that a PNode must support to run these models."""
     needs: set[str] = set()
-    for model in networks:
+    for model in models:
         definition = model.definition
         if model.int8_base:
             needs.update(map(_training_capability, further_families(model.vnodes.values())))
@@ -163,18 +163,18 @@ def _covered(catalogue: str, installed: tuple[str, ...]) -> frozenset[str]:
     return frozenset()
 
 
-def recorded(networks: Iterable[Model]) -> tuple[str, tuple[str, ...]]:
+def recorded(models: Iterable[Model]) -> tuple[str, tuple[str, ...]]:
     """Returns a new session's node type requirements for its record: a hash, and a list only if DCNR's first release cannot run the models.
 
     The hash covers the packages that the models use, or all if they use none.
     """
-    needs = needed(networks)
+    needs = needed(models)
     packages = {package for package in _packages() if any(item.endswith(f" of {package}") for item in needs)}
     own = {item for item in needs if any(item.endswith(f" of {package}") for package in packages)}
     return catalogue_digest(packages or None), tuple(sorted(needs)) if needs - own - _RELEASED_REVISIONS else ()
 
 
-def required(networks: Iterable[Model], catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
+def required(models: Iterable[Model], catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
     """Returns the node types and config keys that a PNode must support for a session whose record has ``catalogue`` and ``node_types``.
 
     If the hash ``catalogue`` does not identify the packages of a model's custom types, the hash itself is required.
@@ -183,7 +183,7 @@ def required(networks: Iterable[Model], catalogue: str, node_types: Iterable[str
         return listed
     covered = _covered(catalogue, _packages())
     needs: set[str] = set()
-    for type_name in {node.type for model in networks for node in model.definition.nodes}:
+    for type_name in {node.type for model in models for node in model.definition.nodes}:
         package = CATALOGUE[type_name].package
         if type_name in RELEASED_TYPES:
             needs.add(_type_capability(type_name, RELEASED[type_name]["revision"]))

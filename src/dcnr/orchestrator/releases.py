@@ -149,7 +149,7 @@ class StoredReleases:
 
     async def network(self, release: Release) -> Model:
         """Loads a release's model as written, before rewrites. Raises :class:`Unavailable` if it cannot be read."""
-        model = await self._sessions.load_network(release.network)
+        model = await self._sessions.load_model(release.network)
         if model is None:
             raise Unavailable(f"the model of release {release.name!r}, {release.network[:12]}, cannot be read")
         return model

@@ -95,7 +95,7 @@ def graph_of(name, length):
     return build(spec.within(length), name, length)
 
 
-def network_of(name):
+def model_of(name):
     if name in CONFIGS or name in TINY:
         graph = graph_of(name, LENGTH)
     else:
@@ -106,7 +106,7 @@ def network_of(name):
 @lru_cache(maxsize=1)
 def packed(name):
     """A model with its fixed weights and its int8 matrices, which NumPy packs for all targets."""
-    network = network_of(name)
+    network = model_of(name)
     weights = fixed_weights(network)
     return network, weights, load_matrices(Weights(network, weights).matrices(served_vnodes(network, None)), "int8")
 
@@ -156,7 +156,7 @@ def test_a_family_has_its_digest_with_all_code_threads_and_batches(name, target)
 
 
 def test_other_sequences_in_the_batch_change_no_bit(newer):
-    network, random = network_of(newer), np.random.default_rng(0)
+    network, random = model_of(newer), np.random.default_rng(0)
     specs = {f"{vnode}.{spec.name}": spec.shape for vnode, info in network.vnodes.items() for spec in info.parameters}
     weights = {key: random.normal(0, shape[-1] ** -0.5 if shape[1:] else 1, shape) for key, shape in specs.items()}
     decoder, tokens = Decoder(network, weights, slots=4), random.integers(0, 61, (3, 70)).tolist()
@@ -187,7 +187,7 @@ def test_aarch64_has_the_same_bits(emulated, level):
 
     printed = subprocess.check_output(
         [*aarch64_python(level), "-c", ON_AARCH64],
-        input=b"\n".join(canonical_json(network_of(name).definition) for name in emulated),
+        input=b"\n".join(canonical_json(model_of(name).definition) for name in emulated),
         env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[3] / "src")},
     )
     assert printed.decode().split() == ["aarch64", *(DIGESTS[name] for name in emulated)]

@@ -19,7 +19,7 @@ from dcnr.model.int8_base import why_no_int8_base
 from dcnr.model.rewrite import SERVING, rewritten
 from tests.compute.inference.texts import module_of, text_of, weights_of
 from tests.compute.kernels.running import NATIVE
-from tests.compute.qlora.microbatches import ALL, Pipeline, dequantized, examples, network_of, random_weights
+from tests.compute.qlora.microbatches import ALL, Pipeline, dequantized, examples, model_of, random_weights
 from tests.compute.qlora.test_program import in_torch, same
 from tests.gguf_types import quantized
 
@@ -141,7 +141,7 @@ def test_gguf_experts_give_the_same_bits_for_any_batch_and_threads():
 @pytest.mark.parametrize("base", ["int8", "gguf"])
 def test_gradients_pass_through_the_frozen_experts_and_the_routing_weights(base):
     graph = model(FAMILY.test_layers) if base == "int8" else SimpleNamespace(definition=lambda: DEFINITION)
-    network, batch = network_of(graph), examples((LENGTH, 37, LENGTH, 1), LENGTH, VOCABULARY)
+    network, batch = model_of(graph), examples((LENGTH, 37, LENGTH, 1), LENGTH, VOCABULARY)
     weights = random_weights(network) | ({} if base == "int8" else OBJECTS)
     found = loss, gradients = Pipeline(network, weights).run(*batch, spare_bytes=ALL)
     done, expected = in_torch(graph, dequantized(network, weights) if base == "int8" else weights, *batch)

@@ -12,7 +12,7 @@ from dcnr.compute.inference.kv_cache import KVCache
 from dcnr.compute.kernels.attention import PAGE
 from dcnr.errors import ComputeError
 from dcnr.model import templates
-from tests.compute.qlora.microbatches import ALL, Pipeline, examples, network_of, random_weights
+from tests.compute.qlora.microbatches import ALL, Pipeline, examples, model_of, random_weights
 
 pytestmark = pytest.mark.portable
 on_windows = pytest.mark.windows(reason="other systems overcommit")
@@ -80,7 +80,7 @@ def test_compaction_keeps_the_content_and_returns_the_rest_to_the_system():
 
 @on_windows
 def test_a_short_microbatch_commits_only_its_part_of_a_slot():
-    network = network_of(templates.llama(layers=4, dim=48, heads=4, vocab=100, context=256))
+    network = model_of(templates.llama(layers=4, dim=48, heads=4, vocab=100, context=256))
     pipeline = Pipeline(network, random_weights(network), host_of=lambda group: str(group // 9))
     slot = pipeline.forward(*examples([9], 256, 100), spare_bytes=ALL)[0].saved.slot
     state, size_bytes = region_at(np.frombuffer(slot.memory, np.uint8).ctypes.data)

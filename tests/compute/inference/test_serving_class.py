@@ -12,12 +12,12 @@ from dcnr.compute.inference import serving_class as classes
 from dcnr.compute.inference.serving_class import find_backend, serving_class
 from dcnr.compute.kernels import binding, target
 from dcnr.model.weight_formats import WEIGHT_FORMATS
-from tests.compute.inference.test_equal_bits import KNOWN_ANSWERS, network_of
+from tests.compute.inference.test_equal_bits import KNOWN_ANSWERS, model_of
 
 pytestmark = pytest.mark.portable
 
 
-LLAMA = network_of("llama")
+LLAMA = model_of("llama")
 
 
 @pytest.mark.trial

@@ -14,7 +14,7 @@ from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.inference.splitting import layout_of
 from tests.compute.formats.tiny_models import VOCAB, spec_of
-from tests.compute.qlora.microbatches import ALL, Pipeline, examples, network_of, random_weights
+from tests.compute.qlora.microbatches import ALL, Pipeline, examples, model_of, random_weights
 from tests.compute.qlora.test_program import same
 
 LENGTH = 70
@@ -95,7 +95,7 @@ def test_served_stages_compute_the_bits_of_the_whole(blocks):
 
 @pytest.mark.trial
 def test_trained_stages_compute_the_bits_of_the_whole_and_pass_each_shared_tensor_once():
-    network, batch = network_of(graph_of()), examples((LENGTH, 9), LENGTH, VOCAB)
+    network, batch = model_of(graph_of()), examples((LENGTH, 9), LENGTH, VOCAB)
     weights = random_weights(network)
     expected = Pipeline(network, weights).run(*batch, spare_bytes=ALL)
     # Each block has three kernel groups, and the first group has the embedding.

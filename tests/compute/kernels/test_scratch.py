@@ -12,7 +12,7 @@ from dcnr.compute.kernels.language import F32, loop, scratch
 from dcnr.model.builder import Graph
 from dcnr.model.int8_base import LARGEST_HEAD, why_no_int8_base
 from tests.compute.kernels.running import noise, poisoned, run
-from tests.compute.qlora.microbatches import Pipeline, examples, network_of, random_weights
+from tests.compute.qlora.microbatches import Pipeline, examples, model_of, random_weights
 
 pytestmark = pytest.mark.portable
 
@@ -51,7 +51,7 @@ def test_gradients_of_the_widest_experts(dim, hidden):
     x = graph.linear(graph.embedder(graph.input("tokens", [9], "int64"), vocab_size=20, dim=32), out_dim=dim)
     x = graph.experts(x, graph.linear(x, out_dim=2), top_k=1, hidden_dim=hidden)
     graph.cost("ce_logits", graph.linear(x, out_dim=20), target="targets")
-    network, batch = network_of(graph), examples([9], 9, 20)
+    network, batch = model_of(graph), examples([9], 9, 20)
     assert not why_no_int8_base(network)
     weights = random_weights(network)
     (_, alone), (_, together) = (

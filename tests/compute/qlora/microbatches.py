@@ -16,7 +16,7 @@ ALL = 1 << 40
 """Spare bytes with which nothing is recomputed."""
 
 
-def network_of(graph, lora=None):
+def model_of(graph, lora=None):
     return rewritten(analyse(graph.definition()), (*TRAINING, lora or LoRA(rank=3), INT8_BASE, "trim_padding"))
 
 

@@ -15,7 +15,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.declarations import BASE_KERNELS, WITH_BACKWARD
 from dcnr.model.int8_base import NO_KERNELS
 from tests.compute.kernels.running import RUNNABLE
-from tests.compute.qlora.microbatches import network_of
+from tests.compute.qlora.microbatches import model_of
 from tests.compute.qlora.models import MODELS, VOCABULARY, with_layers
 
 pytestmark = pytest.mark.portable
@@ -35,7 +35,7 @@ def test_each_family_with_a_backward_pass_has_its_training_answer(family, target
 @pytest.mark.trial
 def test_a_wrong_answer_concerns_only_the_models_with_its_family(monkeypatch):
     def program(graph):
-        network = network_of(graph)
+        network = model_of(graph)
         return int8_engines(1)().program(network, network.segments(dict.fromkeys(network.order, ""))[0])
 
     assert program(MIXTURE)
@@ -48,6 +48,6 @@ def test_a_wrong_answer_concerns_only_the_models_with_its_family(monkeypatch):
 def test_only_sessions_on_quantized_weights_need_the_backward_kernels_of_their_families():
     capability = "backward kernels of experts"
     assert capability in compatibility.offered()
-    assert capability in compatibility.needed([network_of(MIXTURE)])
+    assert capability in compatibility.needed([model_of(MIXTURE)])
     assert capability not in compatibility.needed([analyse(MIXTURE.definition())])
-    assert not any("kernels" in item for item in compatibility.needed([network_of(MODELS["llama"]())]))
+    assert not any("kernels" in item for item in compatibility.needed([model_of(MODELS["llama"]())]))

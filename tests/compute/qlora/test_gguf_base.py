@@ -21,7 +21,7 @@ from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.recipe.fit import same_weights
 from dcnr.model.tensor_types import TENSOR_TYPES, with_tensor_types, without_tensor_types
 from tests.compute.kernels.running import NATIVE
-from tests.compute.qlora.microbatches import ALL, Pipeline, examples, network_of, random_weights
+from tests.compute.qlora.microbatches import ALL, Pipeline, examples, model_of, random_weights
 from tests.gguf_types import quantized
 
 pytestmark = pytest.mark.trial
@@ -83,7 +83,7 @@ def test_the_batch_the_threads_and_the_packed_file_change_no_bit(tmp_path):
 def test_gradients_are_those_of_the_dequantized_weights():
     from tests.compute.qlora.test_program import in_torch
 
-    network = network_of(GRAPH)
+    network = model_of(GRAPH)
     weights, batch = random_weights(network) | OBJECTS, examples((LENGTH, 20), LENGTH, VOCABULARY)
     loss, gradients = Pipeline(network, weights).run(*batch)
     done, expected = in_torch(GRAPH, weights, *batch)
@@ -95,7 +95,7 @@ def test_gradients_are_those_of_the_dequantized_weights():
 
 @pytest.mark.portable
 def test_threads_stages_and_checkpointing_change_no_bit_of_the_gradients():
-    network = network_of(GRAPH)
+    network = model_of(GRAPH)
     weights, batch = random_weights(network) | OBJECTS, examples((LENGTH, 20), LENGTH, VOCABULARY)
     _, gradients = Pipeline(network, weights).run(*batch)
     _, others = Pipeline(network, weights, threads=3, host_of=lambda group: "b" * (5 < group < 14)).run(
@@ -105,7 +105,7 @@ def test_threads_stages_and_checkpointing_change_no_bit_of_the_gradients():
 
 
 def test_a_wrong_known_answer_keeps_the_kernels_of_a_type_from_serving_and_training(monkeypatch):
-    network = network_of(GRAPH)
+    network = model_of(GRAPH)
     monkeypatch.setitem(KNOWN_ANSWERS, "Q6_K", (KNOWN_ANSWERS["Q6_K"][0], "other"))
     assert backend_for(NETWORK, KERNELS) == KERNELS
     with pytest.raises(ComputeError, match=f"^{NO_KERNELS}.* test of Q6_K gave"):

@@ -13,7 +13,7 @@ from dcnr.model.lora import INT8_BASE, LoRA
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.pnode.workers.data_parallel.parcels import packed, unpacked
 from tests.compute.formats.tiny_models import TINY, config_of
-from tests.compute.qlora.microbatches import ALL, Pipeline, examples, network_of, random_weights
+from tests.compute.qlora.microbatches import ALL, Pipeline, examples, model_of, random_weights
 from tests.compute.qlora.test_program import same
 
 CONTEXT, VOCABULARY = 320, 100
@@ -22,7 +22,7 @@ SIZES = {"layers": 2, "dim": 48, "heads": 4, "vocab": VOCABULARY, "context": CON
 
 def model(name):
     if name not in TINY:
-        return network_of(getattr(templates, name)(**SIZES))
+        return model_of(getattr(templates, name)(**SIZES))
     written = unquantized(config_of(name, max_position_embeddings=CONTEXT))
     return rewritten(written, (*TRAINING, LoRA(rank=3), INT8_BASE, "trim_padding"))
 
@@ -66,7 +66,7 @@ def test_a_plan_is_lean_only_if_it_must_be_and_lent_memory_is_returned():
 @pytest.mark.trial
 @pytest.mark.parametrize("training", [True, False])
 def test_the_estimates_are_a_little_above_what_the_planner_reserves(training):
-    network = network_of(templates.llama(4, 256, 4, 1, vocab=VOCABULARY, context=1024, hidden=1376))
+    network = model_of(templates.llama(4, 256, 4, 1, vocab=VOCABULARY, context=1024, hidden=1376))
     planner = Pipeline(network, random_weights(network)).programs[0]._planner(1, training)
     estimate = workspace_bytes(network, network.order, rows=1, training=training)
     estimate += checkpoint_bytes(network, network.order) if training else 0

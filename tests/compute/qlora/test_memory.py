@@ -16,7 +16,15 @@ from dcnr.errors import ComputeError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import TRAINING, rewritten
-from tests.compute.qlora.microbatches import ALL, Pipeline, base_of, examples, network_of, random_weights, state_object
+from tests.compute.qlora.microbatches import (
+    ALL,
+    Pipeline,
+    base_of,
+    examples,
+    model_of,
+    random_weights,
+    state_object,
+)
 
 pytestmark = pytest.mark.portable
 
@@ -36,7 +44,7 @@ def stored(network, weights, folder):
 @pytest.mark.parametrize("template", ["gpt", "llama", "published"])
 def test_training_maps_the_file_that_serving_has_written(template, tmp_path):
     graph = getattr(templates, template)(**SIZES)
-    written, network = analyse(graph.definition()), network_of(graph)
+    written, network = analyse(graph.definition()), model_of(graph)
     files = stored(network, weights := random_weights(network), tmp_path)
     settings = {
         "precision": "int8", "parts": [], "part": 0, "positions": 64, "vocabulary": 0, "files": files,
@@ -56,7 +64,7 @@ def test_training_maps_the_file_that_serving_has_written(template, tmp_path):
 
 def test_a_stage_packs_only_its_own_weights_and_names_a_damaged_file(tmp_path):
     graph = templates.llama(**SIZES)
-    written, network = analyse(graph.definition()), network_of(graph)
+    written, network = analyse(graph.definition()), model_of(graph)
     files = stored(network, random_weights(network), tmp_path)
     own = {vnode: files[vnode] for vnode in ("head", "final_rmsnorm")}
     base = FrozenBase.mapped(written, network, own)
@@ -67,7 +75,7 @@ def test_a_stage_packs_only_its_own_weights_and_names_a_damaged_file(tmp_path):
 
 @pytest.mark.trial
 def test_activations_are_kept_as_far_as_the_spare_memory_goes_and_freed_when_it_shrinks():
-    network = network_of(templates.llama(**SIZES))
+    network = model_of(templates.llama(**SIZES))
     pipeline = Pipeline(network, random_weights(network), host_of=lambda group: str(group // 9))
 
     def used(length, spare_bytes):
@@ -86,7 +94,7 @@ def test_activations_are_kept_as_far_as_the_spare_memory_goes_and_freed_when_it_
 
 
 def test_an_abandoned_microbatch_frees_its_memory_without_the_garbage_collector():
-    network = network_of(templates.published(**SIZES))
+    network = model_of(templates.published(**SIZES))
     pipeline = Pipeline(network, random_weights(network), host_of=lambda group: str(group // 9))
     gc.disable()
     try:

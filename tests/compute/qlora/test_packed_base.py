@@ -17,7 +17,7 @@ from dcnr.model.packed_base import whole_base
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.pnode.packed_files import trained_base
 from dcnr.protocol import messages as m
-from tests.compute.qlora.microbatches import network_of, random_weights, state_object
+from tests.compute.qlora.microbatches import model_of, random_weights, state_object
 from tests.compute.qlora.models import MODELS, SIZES
 from tests.compute.qlora.test_families import MIXTURE
 
@@ -35,7 +35,7 @@ GRAPHS = MODELS | {
 )
 def test_a_base_is_served_audited_and_trained_without_them(name, tmp_path):
     graph = GRAPHS[name]()
-    written, network = analyse(graph.definition()), network_of(graph)
+    written, network = analyse(graph.definition()), model_of(graph)
     weights, objects, files = random_weights(network), {}, {}
     for vnode in network.frozen:
         data = state_object(weights[vnode])

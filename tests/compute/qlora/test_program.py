@@ -22,7 +22,7 @@ from tests.compute.qlora.microbatches import (
     Pipeline,
     dequantized,
     examples,
-    network_of,
+    model_of,
     random_weights,
     state_object,
 )
@@ -62,7 +62,7 @@ def same(ours, theirs):
 
 @pytest.mark.parametrize("name", MODELS)
 def test_loss_and_gradients_are_those_of_torch_on_the_dequantized_weights(name):
-    network, batch = network_of(graph := MODELS[name]()), examples(LENGTHS, CONTEXT, VOCABULARY)
+    network, batch = model_of(graph := MODELS[name]()), examples(LENGTHS, CONTEXT, VOCABULARY)
     weights = random_weights(network)
     pipeline = Pipeline(network, weights)
     loss, gradients = pipeline.backward(passes := pipeline.forward(*batch, top_k=20))
@@ -81,7 +81,7 @@ def test_loss_and_gradients_are_those_of_torch_on_the_dequantized_weights(name):
 @pytest.mark.trial
 @pytest.mark.parametrize("name", MODELS)
 def test_checkpointing_threads_and_placement_change_no_bit(name):
-    network, batch = network_of(MODELS[name]()), examples(LENGTHS, CONTEXT, VOCABULARY)
+    network, batch = model_of(MODELS[name]()), examples(LENGTHS, CONTEXT, VOCABULARY)
     weights = random_weights(network)
     expected = Pipeline(network, weights).run(*batch, spare_bytes=ALL)
     for host_of in (lambda group: "", str, lambda group: str(group // 2 % 2)):
@@ -94,7 +94,7 @@ def test_checkpointing_threads_and_placement_change_no_bit(name):
 
 @pytest.mark.trial
 def test_open_microbatches_of_any_length_do_not_disturb_each_other():
-    network = network_of(MODELS["llama"]())
+    network = model_of(MODELS["llama"]())
     pipeline = Pipeline(network, weights := random_weights(network), host_of=lambda group: str(group // 3))
     batches = [examples([length], CONTEXT, VOCABULARY, length) for length in (5, 140, 64, 33)]
     expected = [Pipeline(network, weights).run(*batch) for batch in batches]
@@ -104,7 +104,7 @@ def test_open_microbatches_of_any_length_do_not_disturb_each_other():
 
 
 def test_a_tensor_of_another_length_gives_nan_instead_of_an_error():
-    network = network_of(templates.gpt(**SIZES))
+    network = model_of(templates.gpt(**SIZES))
     pipeline = Pipeline(network, random_weights(network), host_of=lambda group: str(group // 3))
     first = pipeline.forward(*examples([20], CONTEXT, VOCABULARY))[0]
     _, gradients = pipeline.programs[0].backward(first.saved, [first.outputs[0][:, :9]])
@@ -113,7 +113,7 @@ def test_a_tensor_of_another_length_gives_nan_instead_of_an_error():
 
 @pytest.mark.parametrize("received", [np.inf, -np.nan, 3e38])
 def test_a_stage_sends_the_same_nan_on_every_cpu(received):
-    network = network_of(MODELS["llama"]())
+    network = model_of(MODELS["llama"]())
     pipeline = Pipeline(network, random_weights(network), host_of=lambda group: str((group + 1) // 3))
     segment, program, wrong = pipeline.segments[1], pipeline.programs[1], np.full((1, 5, 48), received, np.float32)
     inputs, place = [wrong] * len(segment.in_edges), {"seed": 1, "step": 1, "first_row": 0}
@@ -126,7 +126,7 @@ def test_a_stage_sends_the_same_nan_on_every_cpu(received):
     ("column", "message"), [(0, "expected token ids from 0 to 299"), (1, "expected a class from 0 to 299")]
 )
 def test_tokens_and_targets_beyond_the_vocabulary_are_refused(column, message):
-    network, batch = network_of(MODELS["llama"]()), examples([20], CONTEXT, VOCABULARY)
+    network, batch = model_of(MODELS["llama"]()), examples([20], CONTEXT, VOCABULARY)
     batch[column][0, 15] = VOCABULARY
     with pytest.raises(ComputeError, match=message):
         Pipeline(network, random_weights(network)).run(*batch)
@@ -135,7 +135,7 @@ def test_tokens_and_targets_beyond_the_vocabulary_are_refused(column, message):
 def test_a_metric_measures_an_activation_as_torch_does():
     metrics = (MetricSpec(name="hidden", type="activation_rms", node_id="block_0_swiglu"),)
     graph = Graph.from_definition(replace(MODELS["llama"]().definition(), metrics=metrics))
-    network, batch = network_of(graph), examples((9, 30), CONTEXT, VOCABULARY)
+    network, batch = model_of(graph), examples((9, 30), CONTEXT, VOCABULARY)
     weights = random_weights(network)
     ((name, square),) = Pipeline(network, weights).forward(*batch)[0].squares
     assert dict(in_torch(graph, dequantized(network, weights), *batch)[0].squares) == {

@@ -295,7 +295,7 @@ PLANTED = (
     _bug(
         "what no list shows yet does not exist",
         SESSIONS,
-        "if is_hexadecimal(name, _NETWORK_CHARACTERS) and name not in (*self.networks, *unknown):",
+        "if is_hexadecimal(name, _MODEL_ID_CHARACTERS) and name not in (*self.models, *unknown):",
         "if False:",
         "ClientView",
         occasion=o.lists_are_late,
@@ -303,10 +303,10 @@ PLANTED = (
     _bug(
         "a session that another clock has dated in the future is unreadable",
         SESSIONS,
-        "        model = None if record is None else await self.load_network(record.network)\n",
+        "        model = None if record is None else await self.load_model(record.network)\n",
         "        if record is not None and record.created_unix_s > self._effects.unix_s():\n"
         "            raise ProtocolError('it was made in the future')\n"
-        "        model = None if record is None else await self.load_network(record.network)\n",
+        "        model = None if record is None else await self.load_model(record.network)\n",
         "ClientView", "LiveAndCalm",
         occasion=o.clocks_differ,
     ),

@@ -117,7 +117,7 @@ class _Split:
         states = self.of(self.oracle.kernels.updated)
         done = self.executor.execute(Summarize(model=self.network, states=states, step=step))
         squares = [square for _, square, _ in done.summaries]
-        scale = grad_scale(squares, self.recipe.clip_norm) if self.recipe.clips_network else 1.0
+        scale = grad_scale(squares, self.recipe.clip_norm) if self.recipe.clips_globally else 1.0
         assert scale == self.oracle.scales[step]
         self.executor.execute(
             Update(model=self.network, recipe=self.recipe, states=states, step=step, grad_scale=scale)

@@ -12,7 +12,7 @@ from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import Definition, canonical_json, from_canonical_json, json_bytes, network_id
-from dcnr.model.io.yaml_file import dump_network, load_network
+from dcnr.model.io.yaml_file import dump_definition, load_definition
 from dcnr.model.recipe.columns import Choice, applied, choose
 from dcnr.model.recipe.dataset import Column
 from dcnr.model.recipe.fit import context_of, conversions
@@ -32,7 +32,7 @@ costs: [{{name: distance, node_id: loss{target}}}]
 
 def written(column: str = "", target: str = ", target: y") -> Definition:
     """The definition of a file, with the given keys."""
-    return load_network(FILE.format(column=column, target=target))
+    return load_definition(FILE.format(column=column, target=target))
 
 
 def stored(definition: Definition) -> Definition:
@@ -79,14 +79,14 @@ def test_templates_name_their_columns(through_a_file: bool) -> None:
         (templates.mlp(8, [4], 1), "x"),
     ]
     for graph, column in made:
-        definition = load_network(dump_network(graph.definition())) if through_a_file else graph.definition()
+        definition = load_definition(dump_definition(graph.definition())) if through_a_file else graph.definition()
         with pytest.raises(InvalidData, match=f"column '{column}' is missing"):
             chosen(definition, mask, ids, labels)
 
 
 def test_an_input_without_a_column_reads_the_only_one_that_fits() -> None:
     label = Column(name="label", dtype="int64", shape=())
-    for definition in (written(), load_network(dump_network(written()))):
+    for definition in (written(), load_definition(dump_definition(written()))):
         found = chosen(definition, label, Y, NOISE)
         assert found.columns == (("x", "noise"),)
         (remark,) = found.remarks
@@ -221,7 +221,7 @@ def test_users_choose_columns_by_input_and_target() -> None:
 
 def test_one_name_cannot_mean_two_columns() -> None:
     """An input and a cost may share a name as long as the record can tell what they read."""
-    definition = load_network(FILE.format(column="column: X, ", target="").replace("name: x", "name: targets"))
+    definition = load_definition(FILE.format(column="column: X, ", target="").replace("name: x", "name: targets"))
     with pytest.raises(UsageError, match="'targets' is the name of an input and the target of a cost"):
         chosen(definition, X, Y)
 

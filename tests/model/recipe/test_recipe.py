@@ -226,7 +226,7 @@ def test_a_record_of_before_means_what_it_meant() -> None:
         steps=7, schedule=Cosine(warmup=2, min_lr=1e-5), optimizer=optimizer, weight_gradients="microbatch"
     )
     assert recipe.optimizer.implementation == "fused"
-    assert recipe.clips_network
+    assert recipe.clips_globally
     assert not recipe.clips_vnode
     cosine = [1e-5 + 0.5 * (3e-4 - 1e-5) * (1.0 + math.cos(math.pi * (done / 5))) for done in range(5)]
     assert [recipe.learning_rate(step) for step in range(1, 8)] == [3e-4 * 1 / 2, 3e-4 * 2 / 2, *cosine]

@@ -166,7 +166,7 @@ class Hosts:
                 edges |= {e: self.travel(ref) for e, ref in zip(segment.grads_out, back.grads, strict=True)}
         trained = tuple(v for v in self.owners if self.network.uses(v) and self.network.vnodes[v].trainable)
         scale = 1.0
-        if recipe.clips_network:
+        if recipe.clips_globally:
             told = self.executor.execute(Summarize(model=self.network, states=self.of(trained), step=step))
             assert all(finite for _, _, finite in told.summaries)
             scale = grad_scale([square for _, square, _ in told.summaries], recipe.clip_norm)

@@ -17,7 +17,7 @@ Update = Callable[[str, int, int], None]
 
 @contextmanager
 def progress_bar(*, in_bytes: bool = True, status: bool = False, enabled: bool = True) -> Iterator[Update]:
-    """Yields the function that updates a bar. The bar appears once unfinished work is reported, and ends with the block.
+    """Yields the function that updates a bar. It appears once unfinished work is reported, and ends with the block.
 
     Each text names an activity, which gets a new bar with the amounts, the speed and the time left. With ``status``,
     the text is instead the whole line beside one plain bar, and the last text stays.

@@ -191,10 +191,10 @@ class _ParsedConfig:
     ignored: tuple[str, ...]
 
     def network(self, name: str) -> Model:
-        return network_of(self.family, self.decoder, self.context, name)
+        return decoder_model(self.family, self.decoder, self.context, name)
 
 
-def network_of(family: Family, decoder: DecoderSpec, context: int, name: str = "") -> Model:
+def decoder_model(family: Family, decoder: DecoderSpec, context: int, name: str = "") -> Model:
     """Builds and validates a model's graph. ``name`` defaults to family and size."""
     if name:
         return analyse(build(decoder, name, context).definition())

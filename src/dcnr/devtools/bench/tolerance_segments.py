@@ -11,7 +11,7 @@ import torch
 from torch import Tensor
 
 from dcnr.community.trust.tolerance import tolerance
-from dcnr.compute.oracle import Trainer, network_of
+from dcnr.compute.oracle import Trainer, model_of
 from dcnr.compute.training.backend import DTYPES, NAMES, canonical, from_array, view
 from dcnr.compute.training.segment_program import SegmentProgram
 from dcnr.compute.training.state import VNodeState
@@ -51,7 +51,7 @@ class Segments:
 
     def _of(self, model: Any) -> Model:
         """Return the model with the rewrites that a training session applies."""
-        return reading(rewritten(network_of(model), TRAINING), self._recipe.columns)
+        return reading(rewritten(model_of(model), TRAINING), self._recipe.columns)
 
     def record(self) -> None:
         trainer = Trainer(self._model, self._recipe, self._data)

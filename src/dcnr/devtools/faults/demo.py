@@ -54,7 +54,7 @@ def demo(
     from dcnr.devtools.faults.demo_run import DemoRun
     from dcnr.model import templates
     from dcnr.model.analysis import analyse
-    from dcnr.model.io.yaml_file import dump_network
+    from dcnr.model.io.yaml_file import dump_definition
     from dcnr.model.recipe.dataset import Manifest
     from dcnr.model.recipe.recipe import Recipe
     from dcnr.runtime.local.supervisor import LocalNetwork, PNodeSetup
@@ -80,7 +80,7 @@ def demo(
             missing = f"the dashboard needs more packages: {extra_command('http')}"
             say(f"watch it in a browser: {page}" if page else missing)
             network_file = home / "demo.yaml"
-            network_file.write_bytes(dump_network(templates.preset("demo").definition()).encode())
+            network_file.write_bytes(dump_definition(templates.preset("demo").definition()).encode())
             network, definition = net.network(net.create_network(network_file))
             analysed = analyse(definition)
             parameters = sum(math.prod(p.shape) for v in analysed.vnodes.values() for p in v.parameters)

@@ -284,7 +284,7 @@ class Oracle:
         recipe, kernels = self.recipe, self.kernels
         gradient = {v: kernels.gradient(v, sums) for v in kernels.updated}
         squares = {v: kernels.grad_square(gradient[v]) for v in kernels.updated}
-        scale = grad_scale(list(squares.values()), recipe.clip_norm) if recipe.clips_network else 1.0
+        scale = grad_scale(list(squares.values()), recipe.clip_norm) if recipe.clips_globally else 1.0
         after = dict(before)
         for vnode in kernels.updated:
             own = grad_scale([squares[vnode]], recipe.clip_norm) if recipe.clips_vnode else scale

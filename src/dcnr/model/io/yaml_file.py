@@ -48,7 +48,7 @@ _MAX_DEPTH = 32
 """Deepest nesting of a model file."""
 
 
-def load_network(source: Path | str) -> Definition:
+def load_definition(source: Path | str) -> Definition:
     """Load the canonical definition of a model file (``Path``) or YAML text (``str``). Raises the errors of :func:`load_analysed`."""
     return load_analysed(source).definition
 
@@ -78,7 +78,7 @@ def _analysed(text: str, file: str) -> tuple[Model | None, list[str]]:
         return None, [*parser.problems, *error.problems]
 
 
-def dump_network(definition: Definition) -> str:
+def dump_definition(definition: Definition) -> str:
     """Returns the YAML text of a model file with this definition. Raises :class:`~dcnr.errors.InvalidNetwork`."""
     definition = analyse(definition).definition
     document: dict[str, Any] = {"name": definition.name, "precision": definition.precision}

@@ -22,8 +22,8 @@ MUON_DTYPES = ("float32", "bfloat16")
 WEIGHT_GRADIENTS = ("step", "microbatch")
 GRADIENT_BITS = (0, 6, 7, 8, 16)
 DELTA_BITS = (0, 4)
-QUANTIZED_MICROBATCHES_MOST = 1 << 16
-"""Maximum microbatches per step with quantized gradients, whose sum has 32 bits, of which each microbatch needs some."""
+MAX_QUANTIZED_MICROBATCHES = 1 << 16
+"""Maximum microbatches per step with quantized gradients: each needs some of the 32 bits of their sum."""
 SAMPLING_SEEDS = -(2**63), 2**63 - 1
 """Range of the seed for sampling text: that of a signed 64-bit integer."""
 PORTABLE, MIXED = "portable", "mixed"
@@ -32,9 +32,12 @@ MIXED_GRADIENT_BITS = 8
 """The default ``gradient_bits`` of a mixed session."""
 NOT_REPEATABLE = "--exact mixed admits every CPU type and GPUs, so repeating the run gives other bits"
 """What the command line, the dashboard and releases say about a mixed session."""
-DELAY_FROM_SCRATCH = "warning: from random weights, a delay as with --links home costs AdamW many more steps for the same loss. Use --optimizer muon"
+DELAY_FROM_SCRATCH = (
+    "warning: from random weights, a delay as with --links home costs AdamW many more steps for the same loss. "
+    "Use --optimizer muon"
+)
 LORA_INT8 = "lora-int8"
-"""Name of the PNode feature of training LoRA adapters on int8 weights, in the numeric class :data:`dcnr.model.int8_base.INT8_CLASS`."""
+"""The PNode feature of training LoRA on int8 weights, in the numeric class :data:`~dcnr.model.int8_base.INT8_CLASS`."""
 _UNIVERSAL_FEATURES = (
     *("mixed", "muon-float32", "weight-gradients-step", "columns", "eval-top-k", "extensions", "gradient-bits"),
     *("delay", "home-links", "lora", "context", "trim-padding", "answers", "releases", "min-tokens", "long-context"),
@@ -50,7 +53,7 @@ _COSINE_DEGREE = 24
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Optimizer:
-    """An optimizer's kind and hyperparameters. ``implementation`` is recorded because fused and foreach kernels differ in bits."""
+    """An optimizer's kind and hyperparameters, and its ``implementation``: fused and foreach kernels differ in bits."""
 
     kind: str = "adamw"
     lr: float = bounded(3e-4, not_negative)
@@ -60,14 +63,14 @@ class Optimizer:
     momentum: float = bounded(0.0, not_negative)
     implementation: str = bounded("fused", one_of(IMPLEMENTATIONS))
     sgd_momentum: float = bounded(0.0, not_negative)
-    """Momentum of nodes that choose sgd in a session with another optimizer. Records without the field use ``momentum``."""
+    """Momentum of nodes that choose sgd beside another optimizer. Records without the field use ``momentum``."""
     muon_dtype: str = bounded("float32", one_of(MUON_DTYPES), before="bfloat16")
-    """The dtype in which Muon orthogonalizes. A CPU without native bfloat16 takes 25 times as long for it as for float32."""
+    """The dtype in which Muon orthogonalizes. Without native bfloat16, that is 25 times slower than float32."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Schedule:
-    """A learning rate schedule: ``warmup`` linear steps up to the peak, then the function ``kind`` of :data:`SCHEDULES`."""
+    """A learning rate schedule: ``warmup`` linear steps to the peak, then the ``kind`` of :data:`SCHEDULES`."""
 
     kind: str = "cosine"
     warmup: int = bounded(0, count_from(0))
@@ -102,7 +105,7 @@ def Muon(
     betas: tuple[float, float] = (0.9, 0.999),
     eps: float = 1e-8,
 ) -> Optimizer:
-    """The Muon optimizer (Jordan et al., 2024): orthogonalized momentum for linear and attention matrices, AdamW for the rest."""
+    """Muon (Jordan et al., 2024): orthogonalized momentum for linear and attention matrices, AdamW for the rest."""
     return Optimizer(kind="muon", lr=lr, momentum=momentum, weight_decay=weight_decay, betas=betas, eps=eps)
 
 
@@ -133,7 +136,7 @@ def _cosine(schedule: Schedule, peak: float, done: int, steps: int) -> float:
 
 
 def _cosine_by_series(schedule: Schedule, peak: float, done: int, steps: int) -> float:
-    """The cosine schedule with equal bits everywhere: (1 + cos x) / 2 is the square of cos(x / 2), which is summed as a Taylor series."""
+    """The cosine schedule with equal bits everywhere: (1 + cos x) / 2 is cos(x / 2) squared, by its Taylor series."""
     half = 0.5 * math.pi * (done - schedule.warmup) / max(1, steps - schedule.warmup)
     cosine = 1.0
     for power in range(_COSINE_DEGREE, 0, -2):
@@ -170,8 +173,9 @@ SCHEDULES: dict[str, Callable[[Schedule, float, int, int], float]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecipeOptions:
-    """The fields of a recipe that users set directly. Each is a flag of ``dcnr train`` and a keyword of ``Client.train``. A new one needs
-    ``before``, as does every new field of the recipe or its parts: see :func:`~dcnr.model.recipe.options.bounded`."""
+    """The fields of a recipe that users set directly. Each is a flag of ``dcnr train`` and a keyword of
+    ``Client.train``. A new one needs ``before``, as does every new field of the recipe or its parts: see
+    :func:`~dcnr.model.recipe.options.bounded`."""
 
     batch_size: int = option(8, LENGTH, "Examples per step.", bound=count_from(1), min=1)
     microbatches: int = option(
@@ -224,8 +228,8 @@ class RecipeOptions:
         bound=one_of(GRADIENT_BITS),
         before=0,
     )
-    """Bits per usual value of the quantized gradients of a microbatch and of each weight update, which are integers with a common scale; 0
-    = no quantization. Sums of integers do not depend on their order. 6 and 7 are those of ``links="home"``."""
+    """Bits per usual value of quantized gradients and weight updates; 0 = no quantization. They are integers with a
+    common scale, so their sums do not depend on the order. 6 and 7 are those of ``links="home"``."""
     delay: int = option(
         0, PARALLELISM, "1, with --parallel data: weights lag by one step. Prefer --links home.", bound=count_from(0)
     )
@@ -236,7 +240,7 @@ class RecipeOptions:
         bound=one_of(WEIGHT_GRADIENTS),
         before="microbatch",
     )
-    """When weight gradients are computed: per ``microbatch``, or deferred until the end of the ``step``. The two differ in bits."""
+    """When weight gradients are computed: per ``microbatch``, or at the end of the ``step``. The two differ in bits."""
     redundancy: int = option(
         1,
         PARALLELISM,
@@ -249,8 +253,8 @@ class RecipeOptions:
     exact: str = option(
         "best",
         PARALLELISM,
-        "Which machines compute together: best (one numeric class, bit-identical), portable (wait for PNodes with portable kernels) or "
-        "mixed (every CPU and GPU, data-parallel; a second run gives other bits).",
+        "Which machines compute together: best (one numeric class, bit-identical), portable (wait for PNodes with "
+        "portable kernels) or mixed (every CPU and GPU, data-parallel; a second run gives other bits).",
         bound=one_of(EXACT),
         before="best",
     )
@@ -265,14 +269,14 @@ class Recipe(RecipeOptions):
     optimizer: Optimizer = field(default_factory=Optimizer)
     schedule: Schedule = field(default_factory=Schedule)
     columns: tuple[tuple[str, str], ...] = bounded((), bounds.name_pairs, before=())
-    """Sorted pairs of an input or cost target and its dataset column, where that differs from the column in the model file. Without a
-    pair, an input whose column is missing reads the first one (:mod:`dcnr.model.recipe.columns`)."""
+    """Sorted pairs of an input or cost target and its dataset column, where that differs from the model file's.
+    Without a pair, an input whose column is missing reads the first one (:mod:`dcnr.model.recipe.columns`)."""
     extensions: tuple[tuple[int, float], ...] = bounded((), None, before=())
-    """(former last step, learning rate after it) for each time that the session got more steps. The schedule ends at the first of them."""
+    """(former last step, learning rate after it) for each extension. The schedule ends at the first of these steps."""
     lora: LoRA | None = bounded(None, None, before=None)
     """The adapters that are trained while all other weights stay frozen; ``None`` = all weights are trained."""
     trim_padding: bool = bounded(False, bounds.switch, before=False)
-    """Whether a microbatch ends with its longest example, as with chat data. It changes bits, because sums get other lengths."""
+    """Whether a microbatch ends with its longest example, as with chat data. Sums of other lengths have other bits."""
     delta_bits: int = bounded(0, one_of(DELTA_BITS), before=0)
     """Bits per usual value of each quantized weight update; 0 = as many as ``gradient_bits``."""
     weight_prediction: bool = bounded(False, bounds.switch, before=False)
@@ -301,8 +305,8 @@ class Recipe(RecipeOptions):
                 f"{self.batch_size} is not divisible by {self.microbatches} microbatches: choose another number of "
                 "microbatches, because each must have the same number of examples",
             )
-        if self.gradient_bits and self.microbatches > QUANTIZED_MICROBATCHES_MOST:
-            expected = f"at most {QUANTIZED_MICROBATCHES_MOST} with gradient_bits {self.gradient_bits}"
+        if self.gradient_bits and self.microbatches > MAX_QUANTIZED_MICROBATCHES:
+            expected = f"at most {MAX_QUANTIZED_MICROBATCHES} with gradient_bits {self.gradient_bits}"
             raise wrong("microbatches", must_be(expected, self.microbatches))
 
     def _check_quantization(self) -> None:
@@ -369,7 +373,7 @@ class Recipe(RecipeOptions):
 
     @property
     def suffers_from_delay(self) -> bool:
-        """Whether training from random weights would need many more steps because of the delay. Adam's does, and Muon's hardly."""
+        """Whether the delay costs training from random weights many more steps: it does with Adam, hardly with Muon."""
         return self.delay > 0 and self.optimizer.kind in ("adamw", "adam")
 
     @property
@@ -384,7 +388,7 @@ class Recipe(RecipeOptions):
 
     @property
     def rewrites(self) -> tuple[Rewrite, ...]:
-        """The graph rewrites (:mod:`dcnr.model.rewrite`) that this recipe asks for. A record stores the names from ``Model.rewrites``."""
+        """The rewrites (:mod:`dcnr.model.rewrite`) that this recipe asks for. A record stores ``Model.rewrites``."""
         asked = (
             self.context and f"context:{self.context}",
             self.lora,
@@ -394,7 +398,7 @@ class Recipe(RecipeOptions):
         return tuple(rewrite for rewrite in asked if rewrite)
 
     def learning_rate(self, step: int) -> float:
-        """Returns the learning rate of a step, counted from 1. It only depends on the step, so a resumed session has the same rates."""
+        """Returns the learning rate of a step, counted from 1. Nothing else matters, so resuming changes no rate."""
         for last, rate in reversed(self.extensions):
             if step > last:
                 return rate
@@ -406,7 +410,7 @@ class Recipe(RecipeOptions):
 
     @property
     def newest_rate(self) -> float:
-        """The learning rate to display: the peak of the schedule or, if the session was extended, that of the steps added last."""
+        """The learning rate to display: the schedule's peak or, after an extension, that of the steps added last."""
         return self.extensions[-1][1] if self.extensions else self.optimizer.lr
 
     def extended(self, steps: int, learning_rate: float) -> Recipe:
@@ -414,8 +418,8 @@ class Recipe(RecipeOptions):
         return replace(self, steps=steps, extensions=(*self.extensions, (self.steps, learning_rate)))
 
     @property
-    def clips_network(self) -> bool:
-        """Whether gradients are clipped by their global norm, so that each update waits for the gradients of all VNodes."""
+    def clips_globally(self) -> bool:
+        """Whether gradients are clipped by their global norm, so that each update waits for those of all VNodes."""
         return self.clip_norm > 0 and self.clip_scope == "network"
 
     @property
@@ -424,7 +428,7 @@ class Recipe(RecipeOptions):
         return self.clip_norm > 0 and self.clip_scope == "vnode"
 
     def forward_version(self, step: int) -> int:
-        """Returns the number of updates in the weights that the forward and backward pass of ``step`` use: step - 1 - delay, at least 0."""
+        """Returns the number of updates in the weights that ``step`` computes with: step - 1 - delay, at least 0."""
         return max(step - 1 - self.delay, 0)
 
     def check_delay(self) -> None:
@@ -525,7 +529,7 @@ def check_sampling_seed(seed: int) -> None:
 
 
 def _expect_made(what: str, value: object, kind: type, makers: Sequence[Callable[..., object]]) -> None:
-    """Raises :class:`UsageError` unless ``value`` is an optimizer or schedule object. For ``"adamw"``, it suggests ``dcnr.AdamW(...)``."""
+    """Raises :class:`UsageError` unless ``value`` is an optimizer or schedule; for a name, it suggests the call."""
     if isinstance(value, kind):
         return
     from dcnr.base.name_lists import nearest
@@ -538,8 +542,9 @@ def _expect_made(what: str, value: object, kind: type, makers: Sequence[Callable
 
 
 def grad_scale(grad_squares: list[float], clip_norm: float) -> float:
-    """Returns the clipping factor of ``torch.nn.utils.clip_grad_norm_``: min(1, clip / (norm + 1e-6)), or 1.0 if ``clip_norm`` is 0.
-    ``grad_squares``: squared norms in the order of ``nodes``, or one VNode's own. The left fold in float64 determines the bits."""
+    """Returns the factor of ``torch.nn.utils.clip_grad_norm_``: min(1, clip / (norm + 1e-6)), or 1.0 if ``clip_norm``
+    is 0. ``grad_squares``: squared norms in the order of ``nodes``, or one VNode's own. The left fold in float64
+    determines the bits."""
     total = 0.0
     for value in grad_squares:
         total += value
@@ -547,7 +552,7 @@ def grad_scale(grad_squares: list[float], clip_norm: float) -> float:
 
 
 def root_mean_square(squares: Sequence[float], elements: int) -> float:
-    """Returns the root mean square of an activation from its sums of squares per microbatch, added left to right in float64."""
+    """Returns an activation's root mean square. Its microbatches' sums of squares are added in order, in float64."""
     total = 0.0
     for square in squares:
         total += square
@@ -555,8 +560,8 @@ def root_mean_square(squares: Sequence[float], elements: int) -> float:
 
 
 def step_loss(losses: Sequence[Sequence[float]], weights: Sequence[float]) -> float:
-    """Returns the loss of a step from the losses of each cost (its microbatches in order) and the costs' weights. The order determines the
-    bits: a left fold in float64 over microbatches, then over the weighted costs in the definition's order."""
+    """Returns a step's loss from the weights of the costs and the losses of their microbatches. The order determines
+    the bits: a left fold in float64 over microbatches, then over the weighted costs in the definition's order."""
     total = 0.0
     for microbatches, weight in zip(losses, weights, strict=True):
         mean = 0.0

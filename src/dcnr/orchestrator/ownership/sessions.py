@@ -37,7 +37,7 @@ _UNREADABLE_KEPT = 1000
 _DELETED_KEPT = 100
 """Bound on the number of remembered deleted sessions, because every PNode that connects gets a message for each. The log of an older one is
 read again if a PNode reports it, as after a restart."""
-_NETWORK_CHARACTERS = 64
+_MODEL_ID_CHARACTERS = 64
 
 
 class Sessions:
@@ -53,7 +53,7 @@ class Sessions:
         auditors: Auditors,
         succession: Succession,
     ) -> None:
-        self.networks: dict[NetworkId, Model] = {}
+        self.models: dict[NetworkId, Model] = {}
         self.owners: dict[SessionId, Owner] = {}
         self.deleted: dict[SessionId, m.Withdraw] = {}
         """Recently deleted sessions, and those of lost stores, with the message for a PNode that still hosts one or has states of it."""
@@ -77,7 +77,7 @@ class Sessions:
     def boot(self) -> None:
         """Finds the store's models, and the sessions to continue."""
         self.deleted |= {id: self.succession.withdrawal(id) for id in self.succession.lineage.former}
-        self._at_start(self._find_networks())
+        self._at_start(self._find_models())
         self._at_start(self._find_sessions())
 
     def _at_start(self, flow: Flow[object]) -> None:
@@ -87,10 +87,10 @@ class Sessions:
         self.reading += 1
         self._effects.flows.start(flow, over)
 
-    async def _find_networks(self) -> None:
+    async def _find_models(self) -> None:
         for key in await self._effects.listed("networks/"):
             if key.endswith("/definition.json"):
-                self._at_start(self.load_network(NetworkId(key.split("/")[1])))
+                self._at_start(self.load_model(NetworkId(key.split("/")[1])))
 
     async def _find_sessions(self) -> None:
         by_session: dict[SessionId, list[str]] = {}
@@ -107,9 +107,9 @@ class Sessions:
 
     # --- models ---------------------------------------------------------------------------------------------
 
-    async def load_network(self, network: NetworkId) -> Model | None:
-        if network in self.networks:
-            return self.networks[network]
+    async def load_model(self, network: NetworkId) -> Model | None:
+        if network in self.models:
+            return self.models[network]
         data = await self._effects.read(definition_key(network))
         try:
             if data is None:
@@ -120,18 +120,18 @@ class Sessions:
         except (DCNRError, ValueError, KeyError, TypeError) as error:
             self._effects.emit("network_unreadable", None, {"network": network, "reason": str(error)})
             return None
-        self.networks[network] = loaded
+        self.models[network] = loaded
         return loaded
 
-    def find_network(self, name: str) -> Model:
+    def find_model(self, name: str) -> Model:
         """Finds a model by id, unique prefix of an id, or name (then the newest). Raises :class:`UnknownName`."""
-        exact = self.networks.get(NetworkId(name))
+        exact = self.models.get(NetworkId(name))
         if exact is not None:
             return exact
-        named = [n for n in self.networks.values() if n.definition.name == name]
+        named = [n for n in self.models.values() if n.definition.name == name]
         if named:
             return named[-1]
-        return self.networks[NetworkId(find_id(name, self.networks, "model", "dcnr model list"))]
+        return self.models[NetworkId(find_id(name, self.models, "model", "dcnr model list"))]
 
     # --- reading a session ----------------------------------------------------------------------------------
 
@@ -153,7 +153,7 @@ class Sessions:
     async def _read_all(self, session: SessionId) -> None:
         """Reads a session from the store and registers it, or forgets it if it is deleted. Raises :class:`ProtocolError`."""
         record = await self._record(session)
-        model = None if record is None else await self.load_network(record.network)
+        model = None if record is None else await self.load_model(record.network)
         if record is not None and model is None:
             raise ProtocolError(f"model {record.network} is missing")
         state = await read_state(self._effects, session)
@@ -429,18 +429,18 @@ class Sessions:
     async def look_for(self, name: str) -> None:
         """Searches the store for an unknown session or model that another orchestrator may have just created."""
         keys = await self._effects.listed("networks/")
-        unknown = [n for k in keys if k.endswith("/definition.json") and (n := k.split("/")[1]) not in self.networks]
-        reads: list[Flow[object]] = [self.load_network(NetworkId(network)) for network in unknown]
-        if is_hexadecimal(name, _NETWORK_CHARACTERS) and name not in (*self.networks, *unknown):
-            reads.append(self._look_for_network(NetworkId(name)))
+        unknown = [n for k in keys if k.endswith("/definition.json") and (n := k.split("/")[1]) not in self.models]
+        reads: list[Flow[object]] = [self.load_model(NetworkId(network)) for network in unknown]
+        if is_hexadecimal(name, _MODEL_ID_CHARACTERS) and name not in (*self.models, *unknown):
+            reads.append(self._look_for_model(NetworkId(name)))
         if is_hexadecimal(name, ID_CHARACTERS) and SessionId(name) not in self.owners:
             reads.append(self.read(SessionId(name)))
         await self._effects.flows.together(reads)
 
-    async def _look_for_network(self, network: NetworkId) -> None:
+    async def _look_for_model(self, network: NetworkId) -> None:
         """Loads a model by its key, because a listing of the store may not show a new object yet."""
         if await self._effects.read(definition_key(network)) is not None:
-            await self.load_network(network)
+            await self.load_model(network)
 
 
 def _owner_of(owner: Owner) -> PeerId:

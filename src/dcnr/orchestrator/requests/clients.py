@@ -225,9 +225,9 @@ class Clients:
                 return await self._create_network(request, message)
             case m.ListNetworks():
                 await self._wait_briefly(sessions.look_for(""))
-                return m.NetworkList(networks=tuple(self._network_info(n) for n in sessions.networks.values()))
+                return m.NetworkList(networks=tuple(self._network_info(n) for n in sessions.models.values()))
             case m.GetNetwork(network=name):
-                model = await sessions.find_new(name, sessions.find_network)
+                model = await sessions.find_new(name, sessions.find_model)
                 return m.NetworkDefinition(network=model.id, definition=canonical_json(model.definition))
             case m.CreateSession():
                 await sessions.all_fresh()
@@ -328,7 +328,7 @@ class Clients:
             raise InvalidNetwork(["the definition is not in its canonical form"])
         check_charter(self._effects, model.id)
         check_limit(self._effects, "parameters", model.parameter_count)
-        if model.id not in self._sessions.networks:
+        if model.id not in self._sessions.models:
             await self._wait_briefly(self.releases.fresh())
             self.releases.check_name(model.definition.name)
         key = definition_key(model.id)
@@ -339,7 +339,7 @@ class Clients:
         existing = await self._effects.write(key, message.definition, late)
         if existing not in (None, message.definition):
             raise CorruptObject(f"{key} is damaged in the store: delete it there, then create the model again")
-        self._sessions.networks[model.id] = model
+        self._sessions.models[model.id] = model
         return m.NetworkCreated(network=model.id)
 
     @staticmethod

@@ -63,9 +63,9 @@ class Creation:
         """Create the session if all PNodes together could hold it when idle; if they are busy, it waits. Raises :class:`DCNRError`."""
         effects, sessions = self._effects, self._sessions
         message = replace(message, nonce=sessions.succession.lineage.nonce(message.nonce))
-        if message.network not in sessions.networks:
+        if message.network not in sessions.models:
             await sessions.look_for(message.network)  # Another orchestrator may have just created it.
-        model = sessions.networks.get(message.network)
+        model = sessions.models.get(message.network)
         if model is None:
             raise UnknownName(f"unknown model {message.network!r}: create it first")
         if message.name or message.init_from:
@@ -128,7 +128,7 @@ class Creation:
         check_base(recipe.lora, message.init_from, model.definition.name)
         check_frozen(model.definition, recipe.lora)
         check_name(message.name)
-        if any(message.name == other.definition.name for other in self._sessions.networks.values()):
+        if any(message.name == other.definition.name for other in self._sessions.models.values()):
             raise UsageError(f"name: {message.name!r} is the name of a model, choose another one", argument="name")
         if message.name:
             self._releases.check_name(message.name)

@@ -100,7 +100,7 @@ class InferenceTargets:
         try:
             return ModelSource.of_session(self._sessions.find(target))
         except UnknownName:
-            model = self._sessions.find_network(target)
+            model = self._sessions.find_model(target)
         source = self._newest(model)
         if source is None or not source.checkpoints:
             names = ", ".join(map(repr, self._releases.names_of(model.id)[-_SUGGESTED_RELEASES:]))
@@ -115,7 +115,7 @@ class InferenceTargets:
         try:
             return ModelSource.of_session(self._sessions.find(target))
         except UnknownName:
-            model = self._sessions.find_network(target)
+            model = self._sessions.find_model(target)
         return self._newest(model) or self._fixed_source(model)
 
     def _newest(self, model: Model) -> ModelSource | None:

@@ -48,7 +48,7 @@ _CONTRIBUTED_AHEAD = 2
 
 
 @lru_cache(maxsize=1)
-def _network(record: bytes, definition: bytes) -> Model:
+def _model_of(record: bytes, definition: bytes) -> Model:
     """Returns a session's model. The analysis takes a tenth of a second, and a PNode that refuses a session is asked again and again."""
     return Record.from_bytes(record).computed(analyse(from_canonical_json(definition)))
 
@@ -83,7 +83,7 @@ class ContributorSession:
         """Parses a contributor's ticket. Raises ``DCNRError``, ``ValueError``, ``KeyError`` or ``TypeError`` if it cannot be used."""
         self.ticket = ticket
         self.record = Record.from_bytes(ticket.record)
-        self.model = _network(ticket.record, ticket.definition)
+        self.model = _model_of(ticket.record, ticket.definition)
         rows, delay = self.record.recipe.rows, self.record.recipe.delay
         one, two = (contributor_bytes(self.model, rows=rows, threads=count, delay=delay) for count in (1, 2))
         self._bytes = one, two - one

@@ -24,7 +24,7 @@ def begins_with_updates(model: Model, segments: Sequence[Segment], recipe: Recip
     """
     example_bytes = sum(column.bytes for column in model.column_specs().values())
     return (
-        recipe.clips_network
+        recipe.clips_globally
         and recipe.batch_size * example_bytes <= limits.rows_ahead_bytes
         and all(any(map(model.uses, segment.states)) for segment in segments if not segment.in_edges)
     )

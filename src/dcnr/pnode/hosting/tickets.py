@@ -70,7 +70,7 @@ class Hosts(dict[SessionId, Host]):
         """Dropped hosts whose compute tasks have not returned."""
         self.expiry: dict[SessionId, Instant] = {}
         """Expiry time, by session, of an unused temporary host, or of the files that are kept for audits of a session that has left."""
-        self._networks: dict[tuple[NetworkId, tuple[str, ...], Pairs], Model] = {}
+        self._models: dict[tuple[NetworkId, tuple[str, ...], Pairs], Model] = {}
         self._replicas_held: dict[SessionId, Epoch] = {}
         """Sessions for which this PNode is a replica holder, each with the epoch of the owner that requested it."""
         self._former: dict[SessionId, SnapshotWriter] = {}
@@ -214,7 +214,7 @@ class Hosts(dict[SessionId, Host]):
         record = Record.from_bytes(tickets.record)
         if reason := self.authority.forbids(tickets.network, record.dataset):
             raise Refused(reason)
-        model = self._network(tickets, record)
+        model = self._model_of(tickets, record)
         if model.int8_base and self.processes.int8_failure:
             raise Refused(self.processes.int8_failure)
         if lacks_torch(model, self.capabilities):
@@ -240,20 +240,20 @@ class Hosts(dict[SessionId, Host]):
         host.reserved_bytes, host.headroom_bytes = host.needed_bytes(), host.evaluation_bytes()
         return host
 
-    def _network(self, tickets: m.Tickets, record: Record) -> Model:
+    def _model_of(self, tickets: m.Tickets, record: Record) -> Model:
         """Returns the analyzed model of a ticket. Models are cached while they are hosted."""
         # Requested outputs need the inference form of the model; without outputs, losses are computed as in training.
         outputs = tickets.serving and tickets.results
         rewrites = for_serving(record.rewrites) if outputs else record.rewrites
         form = tickets.network, rewrites, record.recipe.columns
-        if (known := self._networks.get(form)) is not None:
+        if (known := self._models.get(form)) is not None:
             return known
         written = analyse(from_canonical_json(tickets.definition))
         if written.id != tickets.network:
             raise ValueError("the definition does not match the model's id")
         model = record.computed(written, rewrites)
-        self._networks = {n: v for n, v in self._networks.items() if any(h.model is v for h in self.values())}
-        self._networks[form] = model
+        self._models = {n: v for n, v in self._models.items() if any(h.model is v for h in self.values())}
+        self._models[form] = model
         return model
 
     def _take_memory(self, host: Host) -> int:

@@ -49,7 +49,7 @@ class OptimizerStep:
             del self._finished[step]
         if not ready:
             host.reports.flush()
-        elif host.recipe.clips_network:
+        elif host.recipe.clips_globally:
             host.flows.start(self._summarise(step, ready))
         else:
             host.flows.start(self._update(step, ready, 1.0))

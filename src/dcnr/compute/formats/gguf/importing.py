@@ -23,7 +23,7 @@ from dcnr.compute.formats.gguf.reader import GgufTensor, read_header
 from dcnr.compute.formats.gguf.sources import GgufSource, on_hub
 from dcnr.compute.formats.gguf.tokenizer import TextParts, file_template, read_text
 from dcnr.compute.formats.gguf.usual_templates import usual_format
-from dcnr.compute.formats.importing import CONTEXT, ModelDescription, check_tensors, chosen_context, network_of
+from dcnr.compute.formats.importing import CONTEXT, ModelDescription, check_tensors, chosen_context, decoder_model
 from dcnr.compute.formats.lazy_object import LazyObject, Piece
 from dcnr.compute.formats.tensor_map import TensorMap
 from dcnr.compute.formats.weight_files import Array
@@ -200,7 +200,7 @@ def read_gguf(
         if others := sorted({tensor.type for tensor in stored.values()} - TENSOR_TYPES.keys()):
             found = f"found tensors of the type {' and '.join(others[:5])}, expected {one_of(TENSOR_TYPES)}"
             raise InvalidData(f"{found}: fetch {source.instead} instead")
-        model = network_of(family, spec, chosen_context(fields, spec, context, context_most))
+        model = decoder_model(family, spec, chosen_context(fields, spec, context, context_most))
     mappings = tuple(gguf_tensors(family, spec))
     shapes = {one.name: one.file_shape(model.vnodes[one.vnode]) for one in mappings}
     stored = unmerged(stored, shapes)

@@ -51,7 +51,7 @@ class ReceiptChecks:
         states = {v for s in segments if s.host == host for v in s.states}
         updated = {v for v in states if self._model.uses(v)}
         costs = {self._model.definition.costs[c].node_id for s in segments if s.host == host for c in s.costs}
-        microbatches, clipped = self._record().recipe.microbatches, self._record().recipe.clips_network
+        microbatches, clipped = self._record().recipe.microbatches, self._record().recipe.clips_globally
         # The first receipt that arrives here may have an unknown predecessor: that of a twin, or one sent to a previous owner.
         if claims[0].previous != interval.checked.get(peer, claims[0].previous):
             raise ProtocolError(f"the receipt for step {claims[0].step} does not follow the one before")

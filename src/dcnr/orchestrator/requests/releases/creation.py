@@ -32,7 +32,7 @@ class ReleaseCreation:
     async def check_new(self, name: str, network: str, data: str = "") -> Model:
         """Checks that a release with this name may be created, and returns its model. Raises :class:`DCNRError`. The same release may exist
         already, because clients retry."""
-        model = await self._sessions.find_new(network, self._sessions.find_network)
+        model = await self._sessions.find_new(network, self._sessions.find_model)
         self.check_free(name, model.id)
         check_charter(self._effects, model.id, data)
         check_limit(self._effects, "parameters", model.parameter_count)
@@ -46,11 +46,11 @@ class ReleaseCreation:
         taken = ""
         if existing is not None and existing.network != network:
             taken = "the name of another release"
-        elif any(name == one.definition.name for one in sessions.networks.values()):
+        elif any(name == one.definition.name for one in sessions.models.values()):
             taken = "the name of a model"
         elif any(name == owner.record.name for owner in sessions.owners.values()):
             taken = "the name of a session"
-        elif len(name) >= PREFIX_LEAST and any(id.startswith(name) for id in (*sessions.owners, *sessions.networks)):
+        elif len(name) >= PREFIX_LEAST and any(id.startswith(name) for id in (*sessions.owners, *sessions.models)):
             taken = "the beginning of an id"
         if taken:
             raise UsageError(
