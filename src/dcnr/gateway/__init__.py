@@ -2,8 +2,9 @@
 
 - ``process``, ``web_server``, ``https``: the process, its web server, and its certificates.
 - ``application`` joins the endpoints, which have a file for each group, such as ``chat_completions`` and ``ballots``.
-- ``routes``, ``middleware``, ``admission``: who may call a route, and how often.
-- ``generation``, ``text_models``: a request's turn, and the model that answers it.
+- ``routes``, ``middleware``: who may call a route. ``personal_keys``: each person's key and rate limit.
+- ``admission``, ``fair_queue``: how many requests may be open, and whose is next.
+- ``generation``, ``text_models``: the run of a request, and the model that answers it.
 - ``answers``: the search in a community's documents, and the quotes of an answer.
 - ``static/``: the pages, whose scripts need no build.
 """

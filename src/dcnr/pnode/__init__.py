@@ -6,5 +6,6 @@
 - ``pipeline``, ``data_parallel``, ``inference``: a pipeline stage, a contributor or updater, and a replica.
 - ``audit``: receipts and evidence of its own work, and checks of its neighbors'.
 - ``fence``, ``authority``, ``quarantine``: which commands it obeys, and why the community gives it no work.
-- ``limits``, ``memory``, ``weight_cache``: the volunteer's limits, the memory budget, and the weights on its disk.
+- ``limits``: when it rests, as on battery. ``pause_policy``: when its training pauses for inference requests.
+- ``memory``, ``weight_cache``: the memory budget, and the weights on its disk.
 """

@@ -319,7 +319,7 @@ class Releases:
     An entry is a JSON object with ``do``: ``add`` or ``delete`` (with ``release``, an id), ``promote`` (with ``release`` and ``model``, a
     name) or ``rollback`` (with ``model``, and the ``release`` that stops being its current one; with ``current``, that
     release of another model becomes the network's current one at the same time). The ``add`` of an adapter also has ``base``.
-    One with ``pin`` adds no release (:meth:`dcnr.orchestrator.releases.StoredReleases.pin`).
+    One with ``pin`` adds no release.
 
     ``audited`` has the ``checkpoint`` from which some ``weights`` were copied, and the ``unchecked`` steps of its session.
     ``verified`` clears the steps ``first`` to ``last`` of the checkpoints with these ``manifests``. A ``promote`` may have the
