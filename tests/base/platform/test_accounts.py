@@ -9,10 +9,13 @@ import pytest
 from dcnr.base.platform import sockets
 from dcnr.base.platform.accounts import is_own_connection
 from tests.other_account import as_other_account
+from tests.portable import UNDER_WINE
 
 
 @pytest.fixture(params=["this system", "as on macOS"])
 def listener(request, monkeypatch):
+    if UNDER_WINE:
+        monkeypatch.setattr(sockets, "is_own", sockets.is_own.__wrapped__)
     if request.param == "as on macOS":
         if sys.platform != "linux":
             pytest.skip("only Linux has two ways")

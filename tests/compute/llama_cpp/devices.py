@@ -50,7 +50,7 @@ def decoder_processes(marker):
     """The running processes with llama.cpp's library that have the folder ``marker`` in a variable."""
     found = []
     for process in psutil.process_iter(["cmdline", "environ"]):
-        is_decoder = any("gpu_serving" in word for word in process.info["cmdline"] or ())
+        is_decoder = any(".compute.llama_cpp." in word for word in process.info["cmdline"] or ())
         if is_decoder and any(str(marker) in value for value in (process.info["environ"] or {}).values()):
             found.append(process)
     return found
