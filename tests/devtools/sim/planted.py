@@ -620,7 +620,7 @@ PLANTED = (
         "        last = session.stored.state.last\n",
         "        last = session.stored.state.last\n"
         "        for n, data in enumerate(session.waiting, session.copied.state.last + 1):\n"
-        "            await objects.first(self._mirror, f'{log_prefix(id)}{n:020d}', data)\n",
+        "            await objects.first(self.mirror, f'{log_prefix(id)}{n:020d}', data)\n",
         "MirrorOrder",
         occasion=None,
     ),

@@ -19,14 +19,10 @@ _KEPT = frozenset(
     }
 )
 """Modules whose classes the simulator itself uses. They cannot be patched."""
-_ROLES = (
-    "dcnr.pnode",
-    "dcnr.orchestrator",
-    "dcnr.client",
-    "dcnr.runtime.store.replication",
-    "dcnr.runtime.store.mirror",
-    "dcnr.runtime.store.standby",
-)
+_MIRROR = "dcnr.runtime.store.replication", "dcnr.runtime.store.mirror"
+_PACKAGES = ("dcnr.pnode",), ("dcnr.orchestrator",), ("dcnr.client",), _MIRROR, ("dcnr.runtime.store.standby",)
+"""The packages of each role, which are loaded again together."""
+_ROLES = tuple(package for packages in _PACKAGES for package in packages)
 _STANDBY_MODULES = ("calls", "changes", "follower", "hand_over", "queue", "reports", "store_calls", "takeover")
 
 
@@ -57,7 +53,8 @@ def load(patches: tuple[Patch, ...]) -> Machines:
     if not patches:
         return _loaded()
     # Roles never import each other, so the others stay as they are.
-    roles = tuple(role for role in _ROLES if any(patch.module.startswith(role) for patch in patches))
+    patched = (packages for packages in _PACKAGES if any(patch.module.startswith(packages) for patch in patches))
+    roles = tuple(package for packages in patched for package in packages)
     saved = {n: x for n, x in sys.modules.items() if n.startswith(roles) and n not in (*_KEPT, *_ROLES)}
     for name in saved:
         del sys.modules[name]
