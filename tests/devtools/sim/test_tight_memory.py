@@ -60,7 +60,7 @@ def run(seeds: Iterable[int]) -> Counter[str]:
 @pytest.mark.parametrize(
     "seeds",
     [
-        pytest.param(sorted({10, 58, 83, 100, 124, 158, *(seed for seed, _, _ in PLANTED.values())}), id="few"),
+        pytest.param(sorted({10, 58, 62, 83, 100, 124, 158, *(seed for seed, _, _ in PLANTED.values())}), id="few"),
         *(pytest.param(range(first, first + 50), marks=pytest.mark.trial(long=True)) for first in range(0, 200, 50)),
     ],
     ids=str,

@@ -186,10 +186,12 @@ class AuditorSet:
         return self._least_bytes(needs, node) - room_on(node, self.effects, serving) - held
 
     def _yielding_bytes(self, node: Node) -> int:
-        """The minimums of the work on a PNode that takes turns with an auditor: sessions, other auditors and other models."""
+        """The memory that an auditor can wait for: the minimums of sessions, other auditors and other models, which
+        take turns with it, and that of this model's replica if it is ending."""
         size_bytes = sum(node.reserved.values()) + self.effects.nodes.transient_bytes(node)
         for state in node.servings:
-            if not state.serving.startswith(self.weights.id[:FINGERPRINT_DIGITS]):
+            is_ending = state.serving == self.weights.id and state.state == "ending"
+            if is_ending or not state.serving.startswith(self.weights.id[:FINGERPRINT_DIGITS]):
                 size_bytes += state.reserved_bytes - state.spare_bytes
         return size_bytes
 
