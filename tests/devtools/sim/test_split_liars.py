@@ -65,6 +65,11 @@ def run(seeds: Iterable[int], kind: str = "") -> Counter[str]:
     return counts
 
 
+def test_a_wider_split_is_not_ended_and_placed_again_while_the_stricter_one_waits() -> None:
+    (seed := Run(421)).run()
+    assert 0 < sum("replica_added" in line for line in seed.lines) < 50
+
+
 def test_a_few_seeds_accuse_only_liars() -> None:
     counts = run([0, 4, 8])
     assert counts["distrusted"]

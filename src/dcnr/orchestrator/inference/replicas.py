@@ -326,7 +326,10 @@ class ReplicaSet:
             for privacy in unserved:
                 omitted = left_out(self.effects, privacy) | self.recent_failures()
                 serves_all = all(strictest(privacy, other) == privacy for other in served)
-                if serves_all and not self.has_due_audits and self.untrusted.fits_without(replica, omitted):
+                if not serves_all or self.has_due_audits:
+                    continue
+                # While the new split must wait after a failure, the wider one would be placed again at once.
+                if isinstance(self.untrusted.place(omitted, replica.parts, replica.serving), Split):
                     self._dismiss(replica.peer, "some requests are too private for one of its PNodes")
                     return True
         return False

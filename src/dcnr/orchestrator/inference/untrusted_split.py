@@ -49,9 +49,12 @@ class UntrustedSplits:
             suspects += (other for other in hosts if other != host)
         self._failures.append((self._effects.now, tuple(suspects)))
 
-    def place(self, omitted: Collection[PeerId], before: Sequence[m.ModelPart] = ()) -> Split | str | None:
-        """The stages of a new replica, like those ``before`` if possible; or the reason to wait; ``None`` = too little memory."""
-        effects, (free, auditor) = self._effects, self._rooms(omitted)
+    def place(
+        self, omitted: Collection[PeerId], before: Sequence[m.ModelPart] = (), *ending: str
+    ) -> Split | str | None:
+        """The stages of a new replica, like those ``before`` if possible; or the reason to wait; ``None`` = too little memory.
+        ``ending``: servings whose memory counts as free."""
+        effects, (free, auditor) = self._effects, self._rooms(omitted, *ending)
         if (split := self._split(free, before)) is None:
             return None
         free = self._without_suspects(free, before)
