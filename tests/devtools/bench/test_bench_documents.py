@@ -57,7 +57,7 @@ def test_it_asks_a_model_and_indexes_at_both_sizes(monkeypatch, folder):
     model = str(small_qwen3.write(folder / "model"))
     figures = {one["figure"]: one for one in documents.measure(1, folder, model)}
     searched, plain = (figures[f"answers with the right span, {how} documents"] for how in ("with", "without"))
-    assert (searched["value"], searched["unit"], len(plain["samples"])) == (0, "of 2", 2)
+    assert (searched["value"], searched["unit"], len(plain["samples"])) == (1, "of 2", 2)  # A quote needs no model.
     assert figures["declined answers"]["samples"]["search"] == "keywords"
     assert figures["500 pages: file"]["value"] > 3 * figures["50 pages: file"]["value"]
 

@@ -187,7 +187,7 @@ def _train(case: Case, home: Path, chats: list[Chat]) -> tuple[Plan, list[list[E
         size = DataSize(train=len(rows), validation=0, mean_tokens=fmean(lengths), chat=True, longest=max(lengths))
         chosen: dict[str, Any] = {
             "lora": LoRA(base_precision=case.base_precision),
-            "steps": steps + 1,  # The worker process ends with the session, and its memory is read before.
+            "steps": steps + 100,  # The worker process ends with the session, and its memory is read before.
             "batch_size": BATCH,
             "microbatches": batches(BATCH, None, size, lora=True, int8_base=case.base_precision == INT8)[1],
         }
