@@ -170,7 +170,7 @@ class People:
         """Each request, who may send it, and its handler."""
 
         async def by_role(message: object, actor: Actor) -> Actor:
-            """Those whom :mod:`~dcnr.community.membership.callers` lets in, and organizers through ``AsOrganizer``."""
+            """Accepts the roles of :mod:`~dcnr.community.membership.callers`, and organizers by ``AsOrganizer``."""
             return actor
 
         async def anybody(message: _Personal, actor: Actor) -> Person:
