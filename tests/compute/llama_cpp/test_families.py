@@ -51,7 +51,7 @@ def settings_for(files, folder, precision, rewrites=()):
 def with_adapter(written, files, lora):
     """Returns the files and rewrites of a model with a random adapter."""
     trained, draw = rewritten(written, [lora.rewrite]), np.random.default_rng(1)
-    for vnode in trained.adapter_vnodes:
+    for vnode in sorted(trained.adapter_vnodes):
         specs = trained.vnodes[vnode].parameters
         files = files | {vnode: object_of({spec.name: draw.normal(0, 0.1, spec.shape).astype("f4") for spec in specs})}
     return files, as_unmerged([lora.rewrite])
@@ -117,8 +117,11 @@ def errors_of_a_conversation(exact, model):
 
 
 def check(written, settings):
+    # The reference is not quantized: in so small a model, DCNR's own int8 rounding would be most of the difference.
+    reference = load(written, settings | {"precision": "fp16"}, find_backend("fp16", 1))
     with closing(GpuProcess()) as process:
-        errors = errors_of_a_conversation(*admitted(process, written, settings))
+        _, model = admitted(process, written, settings)
+        errors = errors_of_a_conversation(reference, model)
     assert max(map(statistics.median, errors.values())) < (0.05 if settings["precision"] == "int8" else 0.02)
 
 
