@@ -11,5 +11,5 @@
     people/votes/<20 digits>          votes and their ballots
 
 Each state machine has methods that check a request and return the entry to append, or ``None`` if the log has it already. So every request
-is idempotent. Its method ``take`` applies an entry.
+is idempotent. Its method ``take`` applies an entry. ``votes`` counts ballots, by the statistical test in ``sequential``.
 """

@@ -5,7 +5,10 @@
 - An *audit* covers one host's stage in one interval: *auditors* recompute it, one after another, until its *result* is known.
 - A *recomputation* is one auditor's work for an audit. It ends with an *outcome*.
 
-In :mod:`.pipeline`, ``intervals`` collects receipts, ``audits`` audits one interval after another, and ``verdicts`` asks :mod:`.auditors`
-until there is a result. :mod:`.findings` draws the consequences, and the session's ``corrections`` rolls back. Gradient
-sums are audited in :mod:`.data_parallel`, and inference responses in :mod:`.responses`.
+One rule convicts a liar: :func:`dcnr.community.trust.verdict.decided`. Three kinds of audit apply it:
+
+- :mod:`.pipeline`, to a stage's steps. ``intervals`` collects receipts, ``audits`` audits one interval after another,
+  and ``verdicts`` asks :mod:`.auditors` until there is a result. :mod:`.findings` draws the consequences.
+- :mod:`.data_parallel`, to gradient sums, in ``step_audit``.
+- :mod:`.responses`, to inference responses, in ``audits``.
 """

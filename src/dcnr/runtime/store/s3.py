@@ -133,9 +133,8 @@ class S3Store:
                 # With a conflict, another write of this name is in progress, and its outcome decides about this one.
                 exists = isinstance(error, AlreadyExistsError) and not failure.conflict
                 if failure.throttled and waited_s >= _KEY_INTERVAL_S:
-                    exists = await objects.exists(
-                        self, key
-                    )  # Otherwise racing writers would be refused one per second.
+                    # Otherwise racing writers would be refused one per second.
+                    exists = await objects.exists(self, key)
                 if exists:
                     if unknown and await objects.read(self, key) == data:
                         return
