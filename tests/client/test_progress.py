@@ -78,8 +78,8 @@ def test_each_activity_has_its_bar_whose_total_may_change(clock: None, monkeypat
         update("tokenizing", 3_000_000, 12_000_000)
         update("copying", 0, 3000)
         update("copying", 1000, 1000)
-    assert re.search(r"tokenizing: +25%[^\r]*2.86M/11.4M", stream.getvalue())
-    assert re.search(r"copying: +100%[^\r]*0.98k/0.98k", stream.getvalue())
+    assert re.search(r"tokenizing: +25%[^\r]*3.00M/12.0M", stream.getvalue())
+    assert re.search(r"copying: +100%[^\r]*1.00k/1.00k", stream.getvalue())
 
 
 def test_bars_of_several_sessions_are_below_each_other(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,7 @@
 import runpy
 from dataclasses import replace
 
+import grpc
 import pytest
 
 from dcnr import errors
@@ -25,6 +26,7 @@ from dcnr.protocol.session.tokens import EXPIRED
 from dcnr.runtime.transport.grpc.codec import from_proto, to_proto
 from dcnr.runtime.transport.grpc.generated.services_pb2 import ObjectProgress
 from dcnr.runtime.transport.grpc.group import GroupPiece
+from dcnr.runtime.transport.grpc.status import from_rpc_error
 from dcnr.runtime.transport.grpc.uncoded import received_code
 from tests.numerics.networks import mlp
 from tests.released import source_folder
@@ -79,6 +81,20 @@ def test_group_calls_and_uploads_of_0_6_0_get_the_codes_that_they_need():
     assert received_code(GroupPiece(), f"{MEMBER_LOST}: it has given up its VNodes") == "member_lost"
     assert received_code(GroupPiece(), f"{NO_KERNELS}: another digest") == "no_kernels"
     assert received_code(ObjectProgress(), EXPIRED) == "token_expired"
+
+
+@pytest.mark.parametrize(
+    ("text", "code"),
+    [
+        ("peer 0a1b was excluded from community 2c3d: its producers and governors can admit it again", "excluded"),
+        ("this machine is not a member of the community, or was excluded with the invite by which it", "excluded"),
+        ("no dataset 'peer 0a1b was excluded from community 2c3d'", ""),
+    ],
+)
+def test_a_machine_learns_of_its_exclusion_from_a_server_of_0_6_0(text, code):
+    sent = grpc.aio.Metadata(("dcnr-error-kind", "Refused"), ("dcnr-error-code", ""))
+    error = grpc.aio.AioRpcError(grpc.StatusCode.FAILED_PRECONDITION, grpc.aio.Metadata(), sent, text)
+    assert from_rpc_error(error, "server:50050").reason_code == code
 
 
 def test_an_unknown_node_type_keeps_its_code_in_another_process():

@@ -96,9 +96,9 @@ class Narrator:
 
     def _sentence(self, activity: Activity) -> str:
         status = self._status
-        if status is not None and status.idle and status.idle_code == "no_torch":
-            status = replace(status, idle=f"{status.idle}. Add it, and start the PNode again: {torch_command()}")
         text = sentence(activity, status, self._reason, local_time)
+        if status is not None and status.idle_code == "no_torch" and status.idle in text:
+            text = f"{text}. Add torch, and start the PNode again: {torch_command()}"
         return text.replace("`pip install ", f"`{pip_command()} ")  # The orchestrator does not know this installation.
 
     async def run(self) -> None:

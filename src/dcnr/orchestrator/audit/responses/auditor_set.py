@@ -187,11 +187,10 @@ class AuditorSet:
 
     def _yielding_bytes(self, node: Node) -> int:
         """The memory that an auditor can wait for: the minimums of sessions, other auditors and other models, which
-        take turns with it, and that of this model's replica if it is ending."""
+        take turns with it, and those of this model's replicas or stages that are ending."""
         size_bytes = sum(node.reserved.values()) + self.effects.nodes.transient_bytes(node)
         for state in node.servings:
-            is_ending = state.serving == self.weights.id and state.state == "ending"
-            if is_ending or not state.serving.startswith(self.weights.id[:FINGERPRINT_DIGITS]):
+            if state.state == "ending" or not state.serving.startswith(self.weights.id[:FINGERPRINT_DIGITS]):
                 size_bytes += state.reserved_bytes - state.spare_bytes
         return size_bytes
 

@@ -184,7 +184,7 @@ class LinkHub:
     # --- connecting ----------------------------------------------------------------------------------------
 
     async def _dial(self, dial: _DialAttempt, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        reasons: list[str] = []
+        reasons, reason_code = list[str](), ""
         here = [address for address in addresses if not self.tunnels.is_elsewhere(address)]
         for address in sorted(here, key=self.tunnels.is_doubtful):
             try:
@@ -196,6 +196,7 @@ class LinkHub:
                             return
             except DCNRError as error:
                 reasons.append(f"{address}: {error}")
+                reason_code = error.reason_code
                 self.channels.forget(address)
             if dial.superseded:
                 return
@@ -203,7 +204,8 @@ class LinkHub:
             del self._dials[peer]
             dial.done.set()
             if peer not in self._links:
-                self.events.link_down(peer, "; ".join(reasons) or "it has no address that can be reached from here")
+                reason = "; ".join(reasons) or "it has no address that can be reached from here"
+                self.events.link_down(peer, reason, reason_code)
 
     async def _open(self, dial: _DialAttempt, peer: PeerId, address: str) -> Link | None:
         """Do the dialing side's handshake, and return the new link; ``None`` if the attempt was superseded. Raises :class:`DCNRError`."""

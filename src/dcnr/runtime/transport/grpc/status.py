@@ -11,6 +11,7 @@ import grpc
 from dcnr import errors
 from dcnr.community.membership.callers import Caller
 from dcnr.errors import DCNRError, Refused, Unreachable, make_error
+from dcnr.runtime.transport.grpc.uncoded import EXCLUSION
 
 Admit = Callable[[Any, str], object]
 """Authorization check: raises :class:`~dcnr.errors.Refused` if the caller (a gRPC context) may not make the call of this name."""
@@ -115,7 +116,8 @@ def from_rpc_error(error: grpc.aio.AioRpcError, address: str) -> DCNRError:
     if kind is not None:
         reason = metadata.get(_REASON)
         text = reason.decode(errors="replace") if isinstance(reason, bytes) else error.details() or ""
-        return make_error(str(kind), text, str(metadata.get(_REASON_CODE) or ""))
+        reason_code = metadata.get(_REASON_CODE) or ("excluded" if EXCLUSION.match(text) else "")
+        return make_error(str(kind), text, str(reason_code))
     match error.code():
         case grpc.StatusCode.UNAVAILABLE | grpc.StatusCode.DEADLINE_EXCEEDED | grpc.StatusCode.CANCELLED:
             reason = with_privacy_advice(normalize_closed(_last_reason(" ".join((error.details() or "").split()))))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 BEGINNINGS = {
@@ -21,6 +22,8 @@ BEGINNINGS = {
     "ObjectProgress": {"data token has expired": "token_expired"},
 }
 """Per message, the code of each beginning of its text. No text of these messages begins with a name that a user has chosen."""
+EXCLUSION = re.compile(r"peer \w+ was excluded from community |this machine is not a member of the community, or was ")
+"""Matches a refused call of an excluded machine, which would otherwise keep the community's data."""
 
 
 def received_code(proto: Any, text: str) -> str:
