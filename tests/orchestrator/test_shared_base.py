@@ -6,7 +6,7 @@ import pytest
 
 from dcnr.devtools.sim.releases import a_release
 from dcnr.model.lora import LoRA
-from dcnr.orchestrator.audit.responses.auditor_set import AuditNeeds, AuditorSet
+from dcnr.orchestrator.audit.responses.auditor_set import FINGERPRINT_DIGITS, AuditNeeds, AuditorSet
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.protocol import messages as m
@@ -83,6 +83,18 @@ def test_an_auditor_beside_its_base_is_counted_as_its_pnode_counts_it():
     granted_bytes = lab.heartbeat().budget[-1].least_bytes
     room_bytes = network.effects.nodes.free_bytes(node, None) + node.servings[0].spare_bytes
     assert missing_bytes + room_bytes == granted_bytes < served.weights.auditor_bytes
+
+
+def test_an_auditor_can_wait_for_the_memory_of_an_ending_stage_of_its_model():
+    network = Network()
+    network.add("only", 2 << 30)
+    network.ask("a")
+    (served,), node = network.models._served.values(), network.effects.nodes["only"]
+    auditors = AuditorSet(effects=network.effects, weights=served.weights)
+    stage = replace(node.servings[0], serving=served.weights.id[:FINGERPRINT_DIGITS].ljust(64, "0"))
+    for state, size_bytes in (("ready", 0), ("ending", stage.reserved_bytes - stage.spare_bytes)):
+        node.servings = (replace(stage, state=state),)
+        assert auditors._yielding_bytes(node) == size_bytes
 
 
 def test_a_pnode_that_serves_the_base_is_preferred():
