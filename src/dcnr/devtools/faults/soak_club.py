@@ -50,9 +50,11 @@ class Club:
         self._acknowledged.append(question)
 
     def review(self, number: int) -> None:
+        """Approves as many submissions as wait now. On a busy machine, the queue would never become empty."""
         reply = self._call(number, "/api/v1/review", after=0)
-        while reply["next"]:
-            reply = self._call(number, "/api/v1/review", submission=reply["next"]["id"], approve=True)
+        for _ in range(reply["waiting"]):
+            if reply["next"]:
+                reply = self._call(number, "/api/v1/review", submission=reply["next"]["id"], approve=True)
 
     def train(self, number: int) -> None:
         options = ("--steps=12", "--checkpoint-every=6", "--batch-size=4", f"--seed={number}", f"--name=round-{number}")
