@@ -1,5 +1,6 @@
 """What every test starts from: no settings of the developer's, one torch thread, no deadlines; the S3 server."""
 
+import asyncio
 import contextlib
 import gc
 import importlib
@@ -52,6 +53,11 @@ sys.dont_write_bytecode = False
 os.environ["DCNR_KERNEL_CACHE"] = str(KERNEL_CACHE)
 cache_in(KERNEL_CACHE)
 fork_server.install()
+
+if sys.platform == "win32":
+    # Under Wine, the Proactor loop can miss a wake-up from another thread. A test has no timer that would end that sleep.
+    _select = asyncio.IocpProactor.select
+    asyncio.IocpProactor.select = lambda self, timeout=None: _select(self, 1 if timeout is None else min(timeout, 1))
 
 # A shell lets its background jobs ignore Ctrl-C, and they pass that on. Tests that send it would wait for ever.
 signal.signal(signal.SIGINT, signal.default_int_handler)

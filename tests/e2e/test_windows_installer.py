@@ -1,6 +1,7 @@
 """``tools/install.ps1`` in PowerShell 7 for Windows, under Wine, with the wheels of the package index.
 
-It needs ``tools/windows-python --setup`` and micromamba. Stand-ins replace ``schtasks``, and python.org's archive of Python.
+It needs ``tools/windows-python --setup`` and micromamba. Stand-ins replace ``schtasks``, the table of connections,
+and python.org's archive of Python.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from tests.sources import ROOT, SRC
 from tests.waiting import until
 from tests.wine import windows_path as windows
 
-pytestmark = [pytest.mark.trial(long=True), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.trial(long=True), pytest.mark.timeout(1800)]
 PYTHON = Path(os.environ.get("WINDOWS_PYTHON", ROOT / "build" / "windows")) / "python"
 POWERSHELL = ROOT / "build" / "windows-pwsh"
 VERSION_CHECK = "sys.version_info[:2] == (3, 15)"

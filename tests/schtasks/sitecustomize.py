@@ -5,6 +5,7 @@ With this folder on ``PYTHONPATH``, it replaces the program in every process. ``
 """
 
 import os
+import runpy
 import socket
 import struct
 import subprocess
@@ -79,3 +80,4 @@ if __name__ == "sitecustomize" and "service" in sys.orig_argv:
     import psutil
 
     subprocess.run, psutil.Process.net_connections = run, net_connections
+    runpy.run_path(str(Path(__file__).parents[1] / "wine_startup" / "sitecustomize.py"))
