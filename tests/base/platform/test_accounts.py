@@ -40,6 +40,8 @@ def accepted(listener, host, port):
 @pytest.mark.portable
 @pytest.mark.parametrize("host", ["127.0.0.1", "::ffff:127.0.0.1"])
 def test_a_connection_is_this_accounts_until_its_client_closes_it(listener, host):
+    if UNDER_WINE and ":" in host:
+        pytest.skip("Wine lists a dual-stack socket without its process")
     with accepted(listener, host, listener.getsockname()[1]) as (client, ends):
         assert is_own_connection(*ends)
         client.close()

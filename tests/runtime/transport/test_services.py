@@ -60,6 +60,7 @@ from dcnr.runtime.transport.grpc.client import OrchestratorClient
 from dcnr.runtime.transport.grpc.data_client import DataClient
 from dcnr.runtime.transport.grpc.generated import services_pb2
 from dcnr.runtime.transport.grpc.server import Server, serve
+from tests.portable import UNDER_WINE
 from tests.proxy import Fault, Proxy
 from tests.runtime.transport.peers import DEADLINE_S, Peer
 
@@ -229,6 +230,7 @@ async def test_a_hundred_problems_arrive_whole_and_an_unknown_kind_is_a_refusal(
                 await client.call(ListNetworks())
 
 
+@pytest.mark.skipif(UNDER_WINE, reason="Wine sends only a part of so large a write, and gRPC's server then aborts")
 async def test_a_list_of_a_thousand_large_releases_fits_into_one_message() -> None:
     """A model of 8 billion parameters with its chat template is described by 25 kB."""
     entry = ReleaseEntry(description=b"x" * 25_000, added_unix_s=0.5, promoted=False, current=False)
