@@ -65,6 +65,7 @@ def run(seeds: Iterable[int]) -> Counter[str]:
     ],
     ids=str,
 )
+@pytest.mark.timeout(600)  # 50 seeds take 70 s of a slow core, which they share with other trials.
 def test_all_work_finishes_in_turns(seeds: Iterable[int]) -> None:
     counts = run(seeds)
     assert counts.keys() >= {"turn_over", "model_yielded", "ballots", "audits", "requests to a split"}
