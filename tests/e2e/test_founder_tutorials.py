@@ -65,7 +65,7 @@ SEARCH_UNTIL_INDEXED = """async (key) => {
 async def review(tab, waiting):
     for left in range(waiting, 0, -1):
         await tab.get_by_text(f"{left} waiting", exact=True).wait_for()
-        await tab.keyboard.press("a")
+        await tab.keyboard.press("a", delay=1000)  # As a fast reviewer. The rate limit would stop a faster one.
     await shows(tab, "Nothing waits for your review.")
 
 
