@@ -179,7 +179,8 @@ async def correct(tab, answer):
 async def lose_the_founder_while_browsing(club):
     """Ana's open page leads her to the public standby. Then she visits the one in her own LAN."""
     hosts = {club.founder.host.ipv4, club.north.host.ipv4}
-    async with browser(hosts, club.guest.launcher, ignore_https_errors=True) as first:
+    wide = {"width": 1920, "height": 1080}  # In a narrower window, her tabs and a badge become a menu.
+    async with browser(hosts, club.guest.launcher, ignore_https_errors=True, viewport=wide) as first:
         await visit(first, club.people["Ana"]["link"], "Chat")
         await ask(first, QUESTION)
         club.kill_founder()
