@@ -155,6 +155,7 @@ def test_a_malformed_question_is_named_by_its_line(tmp_path):
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(1800)  # The real encoder has the lowest priority, and waits for the other trials.
 def test_the_fictional_clubs_get_their_evidence_and_quotes():
     tiny_encoder.downloaded_folder(DEFAULT_ENCODER)  # The benchmark packs it.
     figures = {row["figure"]: row["value"] for row in documents.measure(1, CLUBS)}
