@@ -54,7 +54,7 @@ os.environ["DCNR_KERNEL_CACHE"] = str(KERNEL_CACHE)
 cache_in(KERNEL_CACHE)
 fork_server.install()
 
-if sys.platform == "win32":
+if portable.UNDER_WINE:
     # Under Wine, the Proactor loop can miss a wake-up from another thread. A test has no timer that would end that sleep.
     _select = asyncio.IocpProactor.select
     asyncio.IocpProactor.select = lambda self, timeout=None: _select(self, 1 if timeout is None else min(timeout, 1))

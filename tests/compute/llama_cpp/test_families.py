@@ -122,7 +122,7 @@ def check(written, settings):
     with closing(GpuProcess()) as process:
         _, model = admitted(process, written, settings)
         errors = errors_of_a_conversation(reference, model)
-    assert max(map(statistics.median, errors.values())) < (0.05 if settings["precision"] == "int8" else 0.02)
+    assert max(map(statistics.median, errors.values())) < (0.04 if settings["precision"] == "int8" else 0.02)
 
 
 @pytest.mark.parametrize(
