@@ -78,7 +78,9 @@ class Quantizer:
         for name, squares in gradients.mean_squares().items():
             if (chosen := _choose_scales(squares, self._recipe.gradient_bits)) is not None:
                 scale = np.asarray(self._scales[name])
-                scale[:] = np.where(scale == 0.0, chosen, np.minimum(chosen, scale * _MAX_GROWTH))
+                largest = scale * _MAX_GROWTH
+                bounded = np.minimum(chosen, largest)
+                scale[:] = np.where(scale == 0.0, chosen, bounded)
 
     def publish(
         self, step: int, name: str, before: Tensor, after: Tensor, *, keep: bool = False
@@ -94,7 +96,8 @@ class Quantizer:
             for rows, numbers in _quantize(change, scale, draw):
                 if keep:
                     kept[rows] = numbers
-                np.multiply(numbers, scale[rows, None], out=change[rows])
+                row_scales, rounded = scale[rows, None], change[rows]
+                np.multiply(numbers, row_scales, out=rounded)
         change += old
         if not keep or not finite:
             return None
@@ -115,7 +118,8 @@ class QuantizedDelta:
         old = _rows(parameter)
         for first in range(0, len(old), size := max(_CHUNK // old.shape[1], 1)):
             rows = slice(first, first + size)
-            old[rows] += self.numbers[rows].astype(old.dtype) * self.scale[rows, None]
+            weights, numbers, row_scales = old[rows], self.numbers[rows].astype(old.dtype), self.scale[rows, None]
+            weights += numbers * row_scales
 
 
 class QuantizedGradients(Gradients):
@@ -316,7 +320,8 @@ def _quantize(values: Array, scales: Array, draw: _Draw) -> Iterator[tuple[slice
         here = rows.stop - first
         if not (values[rows].max() or values[rows].min()):  # It is faster than `any`.
             continue
-        part, drawn = np.multiply(values[rows], inverse[rows], out=numbers[:here]), noise[:here]
+        chunk, factors, part, drawn = values[rows], inverse[rows], numbers[:here], noise[:here]
+        np.multiply(chunk, factors, out=part)
         drawn[:] = draw(first, part.size).reshape(here, columns)
         # The noise lies between 2**-17 and 1 - 2**-17, so an integer stays as it is.
         drawn += 2**15 + 0.5
