@@ -47,6 +47,7 @@ def test_windows(where):
 
 def run(folder, *options):
     command = [sys.executable, "-P", "-m", "pytest", "-p", "tests.passes", "-p", "xdist.plugin", "-rpfE", *options]
+    command += "--basetemp", folder / "temporary"  # Otherwise it deletes the folders of earlier runs, which takes long.
     variables = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(ROOT)}
     return subprocess.run(command, cwd=folder, env=variables, text=True, capture_output=True)
 
