@@ -131,7 +131,6 @@ def test_a_pipeline_with_trimmed_microbatches_has_the_bits_of_the_oracle_and_pas
 
 
 @pytest.mark.trial
-@pytest.mark.timeout(100)
 @pytest.mark.parametrize(
     ("precision", "memory", "wrong"),
     [

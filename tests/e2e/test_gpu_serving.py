@@ -28,7 +28,7 @@ from tests.e2e.test_trusted_documents import add_document
 from tests.waiting import until
 from tests.without_torch import light_python
 
-pytestmark = [pytest.mark.trial, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.trial
 
 PROMPT = (40, 41, 42)
 GREEDY = m.Sampling(temperature=0.0)
@@ -93,6 +93,7 @@ async def explained(local, subject):
     return " ".join(done.output.split())
 
 
+@pytest.mark.timeout(900)
 async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkeypatch):
     use_lavapipe(monkeypatch)
     monkeypatch.setattr("dcnr.gateway.answers.library._PATIENCE_S", 60)

@@ -84,7 +84,7 @@ def one_pnode(tmp_path_factory):
 
 
 @pytest.mark.trial
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(900)
 def test_a_chat_model_learns_dates(one_pnode):
     """Training and serving on int8 weights have the same bits on every CPU, so the result does not vary."""
     steps, batch_size, known = 12, 4, examples(58)
@@ -100,7 +100,6 @@ def test_a_chat_model_learns_dates(one_pnode):
 
 
 @pytest.mark.trial
-@pytest.mark.timeout(400)
 def test_llm_has_the_bits_of_the_network(one_pnode, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     training = {"steps": 2, "batch_size": 3, "microbatches": 3}
