@@ -70,7 +70,7 @@ def test_each_precision_continues_a_release_of_the_other(network):
     assert precision_of(extended) == "float32"
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 def test_a_session_is_verified_with_other_kernels_and_threads(tmp_path, monkeypatch):
     with LocalNetwork(tmp_path / "network", 0, threads=2) as local, dcnr.connect(local.address) as net:
         # A PNode with two threads cannot be forked, and would load torch twice.

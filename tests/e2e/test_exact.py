@@ -125,7 +125,7 @@ def assert_equals_oracle(run: Run, columns: dict[str, np.ndarray], steps: int, m
 
 
 @pytest.mark.trial
-@pytest.mark.parametrize("pnodes", [1, 2, 3])
+@pytest.mark.parametrize("pnodes", [1, pytest.param(2, marks=pytest.mark.trial(long=True)), 3])
 def test_any_number_of_pnodes_computes_the_same_bits(local: LocalNetwork, client: Client, pnodes: int) -> None:
     ensure_pnodes(local, pnodes)
     columns = text_like_columns()

@@ -106,7 +106,11 @@ def distance(session, gpu, threads=1):
 
 
 @pytest.mark.trial
-@pytest.mark.parametrize("graph", [templates.gpt(**SHAPE, dropout=0.1), templates.llama(**SHAPE)], ids=["gpt", "llama"])
+@pytest.mark.parametrize(
+    "graph",
+    [templates.gpt(**SHAPE, dropout=0.1), pytest.param(templates.llama(**SHAPE), marks=pytest.mark.trial(long=True))],
+    ids=["gpt", "llama"],
+)
 def test_a_gpu_that_rounds_otherwise_computes_all_but_the_first_microbatch(gpu, graph):
     gpu.faults = "order"
     apart, done = distance(session_of(graph), gpu)
