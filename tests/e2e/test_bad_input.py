@@ -110,6 +110,7 @@ def test_a_second_pnode_in_a_home_ends_with_the_firsts_process_id(tmp_path: Path
         assert local.pnodes[0].running
 
 
+@pytest.mark.timeout(200)
 def test_a_copied_home_is_refused_and_both_owners_are_told(tmp_path: Path) -> None:
     """The copy counts one start more than the original, as a restart would; but the original is at work."""
     columns = text_like_columns()

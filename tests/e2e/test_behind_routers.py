@@ -166,6 +166,7 @@ def test_an_orchestrator_at_home_invites_everybody(internet: Internet, tmp_path:
     outside.run(sys.executable, "-c", f"import socket; socket.create_connection(('{router.ipv4}', {PORT}), 10)")
 
 
+@pytest.mark.timeout(300)
 def test_invites_and_links_follow_a_new_address_and_a_router_that_starts_late(
     internet: Internet, tmp_path: Path
 ) -> None:

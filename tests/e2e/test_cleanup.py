@@ -29,6 +29,7 @@ def large_files(store):
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(300)
 def test_a_full_server_is_cleaned_and_its_standby_follows(processes, disk):
     home, http = disk("dcnr/orchestrator"), free_address()
     club = Club(processes, "standby")

@@ -30,6 +30,7 @@ def doctor(address: str) -> dict[str, Any]:
     return next(check for check in map(json.loads, found.stdout.splitlines()) if check["check"] == "clock")
 
 
+@pytest.mark.timeout(300)
 def test_orchestrators_and_a_pnode_whose_clocks_are_a_month_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -66,6 +66,7 @@ def start_orchestrator(processes: Processes, name: str) -> Child:
     return processes.start(name, "orchestrator", "--listen", "127.0.0.1:0", "--store", store, "--charter", charter)
 
 
+@pytest.mark.timeout(200)
 def test_a_community_outlives_all_that_it_began_with(processes: Processes, tmp_path: Path) -> None:
     first = start_orchestrator(processes, "first")
     second = start_orchestrator(processes, "second")

@@ -168,6 +168,7 @@ def test_a_copy_follows_a_takeover(processes):
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(300)
 def test_one_command_mends_a_community_whose_copy_then_follows_a_restore(world):
     old, new = (world.machine(world.internet.host(name)) for name in ("old", "new"))
     _, laptop = world.home("router", "laptop")

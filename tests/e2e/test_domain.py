@@ -194,6 +194,7 @@ def test_a_service_is_only_installed_with_its_certificate(world, tmp_path):
 
 @pytest.mark.plain_processes
 @pytest.mark.trial
+@pytest.mark.timeout(300)
 def test_failed_renewals_are_reported_and_retried_also_at_a_standby_and_an_answer_streams_on(world):
     world.start_authority(lifetime_s=SHORT_S)
     server, other, address = world.server, world.other, world.server.host.ipv4

@@ -25,6 +25,7 @@ __all__ = ["processes"]
 STEPS = 6
 
 
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("redundancy", [1, pytest.param(2, marks=pytest.mark.trial(long=True))])
 def test_the_evidence_against_a_liar_is_stored_and_proves_that_it_lied(
     processes: Processes, tmp_path: Path, redundancy: int
@@ -68,6 +69,7 @@ def test_the_evidence_against_a_liar_is_stored_and_proves_that_it_lied(
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(300)
 def test_a_wrong_sum_of_gradients_never_counts_and_is_proven(
     processes: Processes, idling_steps: dict[str, int]
 ) -> None:

@@ -131,6 +131,7 @@ def test_a_pipeline_with_trimmed_microbatches_has_the_bits_of_the_oracle_and_pas
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("precision", "memory", "wrong"),
     [

@@ -67,6 +67,7 @@ def stderr_of(folder: Path) -> str:
     return (folder / "stderr.log").read_text()
 
 
+@pytest.mark.timeout(300)
 def test_a_pnode_that_cannot_write_its_fence_is_passed_over_and_taken_again(
     tmp_path: Path, disk: Callable[[str], Path]
 ) -> None:
@@ -93,6 +94,7 @@ def test_a_pnode_that_cannot_write_its_fence_is_passed_over_and_taken_again(
         assert "Traceback" not in stderr_of(full)
 
 
+@pytest.mark.timeout(300)
 def test_a_pnode_that_cannot_keep_states_costs_checkpoints_and_no_step(
     tmp_path: Path, disk: Callable[[str], Path]
 ) -> None:
@@ -120,6 +122,7 @@ def test_a_pnode_that_cannot_keep_states_costs_checkpoints_and_no_step(
         assert "Traceback" not in stderr_of(full)
 
 
+@pytest.mark.timeout(300)
 def test_a_store_that_is_full_costs_time_and_nothing_else(tmp_path: Path, disk: Callable[[str], Path]) -> None:
     columns = text_like_columns()
     full, metrics = disk("store"), free_address()
@@ -180,6 +183,7 @@ def test_a_full_store_refuses_at_once(tmp_path: Path, disk: Callable[[str], Path
         client.add_data(columns)
 
 
+@pytest.mark.timeout(300)
 def test_an_orchestrator_whose_home_is_full_goes_on_and_does_not_start(
     tmp_path: Path, disk: Callable[[str], Path]
 ) -> None:

@@ -28,7 +28,7 @@ from tests.e2e.test_trusted_documents import add_document
 from tests.waiting import until
 from tests.without_torch import light_python
 
-pytestmark = pytest.mark.trial
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(300)]
 
 PROMPT = (40, 41, 42)
 GREEDY = m.Sampling(temperature=0.0)

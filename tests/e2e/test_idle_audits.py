@@ -46,6 +46,7 @@ def assert_caught_without_a_wrong_bit(client: Client, run: Run, liar: str) -> No
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(300)
 def test_lora_with_a_noisy_contributor_has_the_honest_bits(processes: Processes, tmp_path: Path) -> None:
     """With so many microbatches, the first lie comes within a few steps."""
     address, untrusted, trusted = community(processes)
@@ -58,6 +59,7 @@ def test_lora_with_a_noisy_contributor_has_the_honest_bits(processes: Processes,
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(400)
 def test_lora_with_a_noisy_stage_has_the_honest_bits(processes: Processes, tmp_path: Path) -> None:
     """The first lie is in the ninth microbatch of step 3. The spare is drained at first, so that the liar gets a stage."""
     address, untrusted, trusted = community(processes)

@@ -183,6 +183,7 @@ def test_the_wheel_has_every_file_of_the_package(wheel: Path) -> None:
     assert packed == {name for name in files if "__pycache__" not in name}
 
 
+@pytest.mark.timeout(300)
 def test_the_page_leads_from_an_older_version_to_a_trained_model(place: Place, wheel: Path) -> None:
     install_older(place, wheel)
     shutil.copy(wheel, place.folder)

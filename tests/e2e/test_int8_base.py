@@ -92,6 +92,7 @@ def assert_a_request_pauses(worker: psutil.Process, client: Client, pnode: Child
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(400)
 @pytest.mark.parametrize("links", [pytest.param("fast", marks=pytest.mark.trial(long=True)), "home"])
 def test_pnodes_with_different_kernels_one_killed_and_one_lying_have_the_bits_of_one(
     processes: Processes, tmp_path: Path, links: str, idling_steps: dict[str, int]
@@ -114,6 +115,7 @@ def test_pnodes_with_different_kernels_one_killed_and_one_lying_have_the_bits_of
 
 @pytest.mark.plain_processes
 @pytest.mark.trial
+@pytest.mark.timeout(400)
 def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_ends_only_the_worker(
     processes: Processes, tmp_path: Path
 ) -> None:
@@ -164,6 +166,7 @@ def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_
 
 @pytest.mark.plain_processes
 @pytest.mark.trial
+@pytest.mark.timeout(400)
 def test_a_model_that_fits_no_machine_trains_as_a_pipeline_whose_crash_ends_no_pnode(
     processes: Processes, tmp_path: Path
 ) -> None:
@@ -188,6 +191,7 @@ def test_a_model_that_fits_no_machine_trains_as_a_pipeline_whose_crash_ends_no_p
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(400)
 def test_a_split_model_waits_until_a_trusted_pnode_of_the_same_size_joins_and_catches_the_liar(
     processes: Processes, tmp_path: Path
 ) -> None:
@@ -211,6 +215,7 @@ def test_a_split_model_waits_until_a_trusted_pnode_of_the_same_size_joins_and_ca
 
 @pytest.mark.plain_processes
 @pytest.mark.trial
+@pytest.mark.timeout(400)
 def test_a_model_that_fits_no_machine_trains_in_a_group(
     processes: Processes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -234,6 +239,7 @@ def test_a_model_that_fits_no_machine_trains_in_a_group(
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(100)
 def test_a_pnode_whose_kernels_fail_withdraws_the_feature_and_another_one_trains(
     processes: Processes, tmp_path: Path
 ) -> None:

@@ -35,6 +35,7 @@ def family_bytes(pnode):
 
 @pytest.mark.plain_processes
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(400)
 def test_training_with_checkpoints_and_evaluations_stays_a_little_below_its_estimate(processes, tmp_path):
     # SmolLM3-3B's depth and the size of its adapter, at a sixteenth of its width.
     graph = dcnr.templates.llama(36, 128, 2, vocab=300, context=1024, hidden=688, tied=True)

@@ -111,6 +111,7 @@ def test_a_pnode_that_is_killed_between_commits_costs_the_steps_since_the_newest
     until(lambda: not any(folder.exists() for folder in others))
 
 
+@pytest.mark.timeout(300)
 def test_a_rolling_restart_of_everything_withdraws_no_step(local: LocalNetwork, client: Client) -> None:
     run = train(client)
     following = Following(run)

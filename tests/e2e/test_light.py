@@ -39,6 +39,7 @@ from tests.without_torch import INSTALL_TORCH, light_python, without_torch
 __all__ = ["processes"]
 
 long_trial = pytest.mark.trial(long=True)
+pytestmark = pytest.mark.timeout(150)
 CLUB = ROOT / "examples" / "club.csv"
 ROWS = {"x": np.ones((20, 4), np.float32), "y": np.ones((20, 4), np.float32)}
 

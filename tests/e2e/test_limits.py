@@ -62,6 +62,7 @@ def set_power(folder, status):
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(100)
 def test_a_volunteer_rests_outside_of_its_hours_and_on_battery(processes):
     with ExitStack() as stack:
         club = Club(processes, stack)
@@ -79,6 +80,7 @@ def test_a_volunteer_rests_outside_of_its_hours_and_on_battery(processes):
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(400)
 def test_a_session_has_equal_bits_although_its_pnodes_rest_by_schedule_battery_and_traffic(processes):
     clock, power = partial(set_clock, processes.folder), partial(set_power, processes.folder)
     with ExitStack() as stack:

@@ -37,6 +37,7 @@ def is_ready(client) -> bool:
         return False
 
 
+@pytest.mark.timeout(300)
 @pytest.mark.trial
 def test_the_community_goes_on_from_the_mirror_and_the_old_store_is_refused(processes: Processes) -> None:
     store, mirror, found_again = processes.store, processes.folder / "mirror", processes.folder / "found-again"

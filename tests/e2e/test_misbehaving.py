@@ -56,6 +56,7 @@ def trusted_invite(address: str) -> str:
     return str(json.loads(made.stdout)["invite"])
 
 
+@pytest.mark.timeout(200)
 def test_verifying_finds_the_first_wrong_checkpoint_and_the_end_of_the_test_ends_the_liar(processes: Processes) -> None:
     """The liar is trusted, and no PNode has the room to audit it."""
     address, _ = found_community(processes, "--test")
@@ -93,6 +94,7 @@ def test_verifying_finds_the_first_wrong_checkpoint_and_the_end_of_the_test_ends
     assert honest_pnode.running
 
 
+@pytest.mark.timeout(200)
 def test_a_session_continues_without_a_pnode_whose_uploads_are_refused(processes: Processes) -> None:
     address, invite = found_community(processes, "--test")
     joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap")

@@ -96,6 +96,7 @@ def club(processes):
 
 @pytest.mark.trial
 @portable_machine
+@pytest.mark.timeout(400)
 @pytest.mark.parametrize(
     "others",
     [{"old": OLD}, pytest.param({"avx2": AVX2, "old": OLD}, marks=pytest.mark.trial(long=True))],
@@ -127,6 +128,7 @@ def test_several_cpu_types_compute_the_bits_of_one_pnode_by_default(club, others
 
 @pytest.mark.trial(long=True)
 @portable_machine
+@pytest.mark.timeout(400)
 def test_a_mixed_session_admits_every_class_and_a_gpu_and_finds_a_liar(club):
     club.join("updater", FOREIGN)
     club.join("gpu", {OFFER_PORTABLE: "0"}, "--device", "emulated:order,memory@60", "--gpu-memory", "1GiB")
@@ -165,6 +167,7 @@ def test_a_mixed_session_admits_every_class_and_a_gpu_and_finds_a_liar(club):
 
 @portable_machine
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(400)
 def test_a_group_follows_the_kernels_of_its_leader(club):
     club.join("leader", NATIVE, "--lead", "127.0.0.1:0", command=["join"])
     log = club.processes.folder / "leader.log"

@@ -70,6 +70,7 @@ def train(net, folder, steps, **options):
     return net.train(model, data=str(text), tokenizer="bytes", steps=steps, batch_size=BATCH, eval_batches=1, **options)
 
 
+@pytest.mark.timeout(200)
 def test_prometheus_scrapes_every_role_and_the_dashboard_has_data(tmp_path):
     program("prometheus")
     orchestrator, pnode, gateway = (free_address() for _ in range(3))
@@ -122,6 +123,7 @@ def test_prometheus_scrapes_every_role_and_the_dashboard_has_data(tmp_path):
         assert [name for name in served if f"`{name}`" not in guide] == []
 
 
+@pytest.mark.timeout(200)
 def test_counters_and_the_export_have_each_step_once_after_a_rollback_and_restarts(tmp_path):
     address = free_address()
     with (

@@ -40,7 +40,7 @@ from tests.waiting import until
 pytestmark = [
     pytest.mark.plain_processes,
     pytest.mark.trial,
-    pytest.mark.timeout(1800 if "POOL_GGUF" in os.environ else 400),
+    pytest.mark.timeout(1800 if "POOL_GGUF" in os.environ else 300),
 ]
 
 GIVEN = os.environ.get("POOL_GGUF")

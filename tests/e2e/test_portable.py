@@ -44,6 +44,7 @@ def test_a_portable_session_uses_portable_pnodes_alone(tmp_path: Path) -> None:
 
 @pytest.mark.trial
 @portable_machine
+@pytest.mark.timeout(300)
 def test_an_auditor_with_other_kernels_finds_small_differences_alone(processes: Processes) -> None:
     """A PNode of which no other has the same numeric class and room for its part is audited by one that rounds differently."""
     with pytest.MonkeyPatch.context() as patch:

@@ -70,6 +70,7 @@ def third_pnode(address, known):
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("served", ["words", "adapter", pytest.param("grammar", marks=pytest.mark.trial(long=True))])
 async def test_strangers_are_audited_and_a_liar_is_convicted(
     served: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -38,6 +38,7 @@ def questions(gateway, key):
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(400)
 def test_one_command_at_home_and_one_on_a_new_server(world):
     old, new = (world.machine(world.internet.host(name)) for name in ("old", "new"))
     _, laptop = world.home("router", "laptop")

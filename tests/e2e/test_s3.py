@@ -34,6 +34,7 @@ def url(s3: S3Server, monkeypatch: pytest.MonkeyPatch) -> str:
     return f"s3://{s3.new_bucket()}/network"
 
 
+@pytest.mark.timeout(400)
 def test_a_session_in_a_bucket_survives_its_orchestrator_and_verifies(url: str, tmp_path: Path) -> None:
     book = tmp_path / "book.txt"
     book.write_text("".join(f"{n} green bottles hanging on the wall\n" for n in range(400)))

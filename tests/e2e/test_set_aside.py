@@ -24,7 +24,7 @@ from tests.e2e.test_standby_commands import Club, call, example, run, submission
 from tests.orchestrator.process.metrics.scraping import free_address, get, scrape
 from tests.waiting import until
 
-pytestmark = pytest.mark.trial
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(300)]
 processes = test_standby_commands.processes
 
 

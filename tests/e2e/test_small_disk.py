@@ -31,6 +31,7 @@ def command(*words):
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(200)
 def test_it_is_warned_of_less_and_then_serves_and_contributes_without_a_second_download(
     processes, tmp_path, idling_steps
 ):
@@ -92,6 +93,7 @@ def test_it_is_warned_of_less_and_then_serves_and_contributes_without_a_second_d
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(400)
 def test_an_updater_trains_from_packed_weights_alone_and_downloads_again_if_they_are_damaged(processes, tmp_path):
     address = start_orchestrator(processes)
     options = "--memory", "1G", "--cache-limit", str(sum(len(data) for _, data in BASE.weights()))

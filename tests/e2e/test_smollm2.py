@@ -100,6 +100,7 @@ def test_a_chat_model_learns_dates(one_pnode):
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(400)
 def test_llm_has_the_bits_of_the_network(one_pnode, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     training = {"steps": 2, "batch_size": 3, "microbatches": 3}

@@ -132,6 +132,7 @@ def test_a_standby_answers_while_the_founder_is_dead(processes, tmp_path):
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(300)
 def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
     club = Club(processes, "one", "other")
     one, other = club.start_standby("one"), club.start_standby("other")
@@ -208,6 +209,7 @@ def test_a_standby_that_starts_after_its_takeover_has_lost_fences_its_store(proc
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(400)
 def test_a_finding_of_a_standby_ends_in_a_quarantine_when_the_store_is_back(processes):
     club = Club(processes, "standby")
     standby, liar = club.start_standby("standby"), club.start_pnode("liar", "--misbehave", "responses")
@@ -281,6 +283,7 @@ def test_a_finding_of_a_standby_ends_in_a_quarantine_when_the_store_is_back(proc
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(120)
 def test_a_standby_ends_when_the_charter_removes_it(processes):
     club = Club(processes, "standby")
     club.copied(standby := club.start_standby("standby"))

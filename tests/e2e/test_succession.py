@@ -33,6 +33,7 @@ def log_of(store: Path, session: str) -> list[Entry]:
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(200)
 def test_another_orchestrator_takes_over_and_nobody_notices(tmp_path: Path) -> None:
     book = tmp_path / "book.txt"
     book.write_text("".join(f"{n} green bottles hanging on the wall\n" for n in range(400)))

@@ -17,6 +17,7 @@ __all__ = ["processes"]
 pytestmark = pytest.mark.trial
 
 
+@pytest.mark.timeout(200)
 def test_zeros_of_a_liar_raise_suspicion(processes: Processes) -> None:
     address, _ = found_community(processes, "--test")
     joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", trusted_invite(address), "--memory", ROOM)

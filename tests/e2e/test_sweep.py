@@ -77,6 +77,7 @@ def test_a_sweep_gives_what_single_sessions_give(local: LocalNetwork) -> None:
     assert from_threads == from_asyncio == expected
 
 
+@pytest.mark.timeout(300)
 def test_a_session_without_room_waits_for_its_turn(tmp_path: Path) -> None:
     columns = text_like_columns()
     with LocalNetwork(tmp_path, 2, 1, memory_bytes=ROOM) as local, dcnr.connect(local.address) as client:

@@ -5,6 +5,7 @@ import json
 from itertools import pairwise
 from urllib.request import Request, urlopen
 
+import pytest
 from typer.testing import CliRunner
 
 import dcnr
@@ -24,6 +25,7 @@ async def add_document(address):
         await net.add_document(POOL)
 
 
+@pytest.mark.timeout(200)
 def test_questions_and_passages_only_reach_machines_that_may_read_them_and_the_prefix_cache_survives(
     tmp_path, monkeypatch
 ):

@@ -23,6 +23,7 @@ ROOM = 5 << 20
 
 
 @pytest.mark.parametrize("orchestrators", [1, 2])
+@pytest.mark.timeout(300)
 def test_the_older_one_trains_and_the_other_waits_for_its_end(tmp_path: Path, orchestrators: int) -> None:
     columns = text_like_columns()
     with (

@@ -21,7 +21,7 @@ from tests.fork_server import PLAIN
 from tests.waiting import until
 
 GIVEN = os.environ.get("UNTRUSTED_MODEL")
-PATIENCE_S, PERIOD = 3600 if GIVEN else 400, 5
+PATIENCE_S, PERIOD = 3600 if GIVEN else 300, 5
 
 pytestmark = [pytest.mark.trial, pytest.mark.timeout(PATIENCE_S)]
 

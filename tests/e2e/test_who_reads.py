@@ -55,6 +55,7 @@ class Machine:
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(200)
 def test_machines_get_and_keep_only_what_their_owners_may_read(tmp_path):
     for name in ("private", "public"):
         (tmp_path / f"{name}.txt").write_text(f"The {name} text of the club. " * 50)

@@ -152,6 +152,7 @@ def test_a_windows_pnode_trains_and_serves_with_the_bits_of_linux_and_returns_af
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(400)
 def test_a_logoff_makes_a_pnode_hand_over(windows, processes, tmp_path):
     address, invite = found_community(processes)
     options = "--listen", "127.0.0.1:0", "--name", "windows", "--home", windows_path(tmp_path / "home")

@@ -16,6 +16,7 @@ SAMPLES = {"store-4a2353c1": SAMPLE_OF_0_4, "store-f53f83f5": SAMPLE_OF_0_5, "st
 
 @pytest.mark.portable
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(200)
 @pytest.mark.parametrize("name", ["store-format-1", "store-20ec03c", "store-ad64d92", *SAMPLES])
 def test_a_released_store_has_its_weights_and_is_served(tmp_path, name):
     unpack(FOLDER / f"{name}.tar.gz", tmp_path / "store")

@@ -22,6 +22,7 @@ def stop(child):
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("options", [(), ("--gradient-bits", "8")], ids=["pipeline-parallel", "data-parallel"])
 def test_a_session_keeps_its_bits_through_the_upgrade(options, processes, tmp_path):
     tokens = np.random.default_rng(0).integers(0, 64, size=(200, 17))

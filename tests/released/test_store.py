@@ -61,6 +61,7 @@ async def sample(address: str, release: str) -> tuple[str, list[int]]:
     return chunks[-1].fingerprint, [token for chunk in chunks for token in chunk.tokens]
 
 
+@pytest.mark.timeout(200)
 def test_a_store_of_the_first_release_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The processes that continue the store know a node type that the first release did not."""
     monkeypatch.chdir(install(tmp_path / "packages"))
@@ -133,6 +134,7 @@ def test_a_store_of_version_0_3_goes_on_with_its_adapters_and_people(tmp_path: P
         run.stop()
 
 
+@pytest.mark.timeout(200)
 def test_a_store_of_version_0_4_goes_on_with_its_tokens_bits_and_documents(tmp_path: Path) -> None:
     unpack(FOLDER / "store-4a2353c1.tar.gz", tmp_path / "store")
     weights = json.loads((FOLDER / "store-4a2353c1.json").read_text())
@@ -154,6 +156,7 @@ def test_a_store_of_version_0_4_goes_on_with_its_tokens_bits_and_documents(tmp_p
         run.stop()
 
 
+@pytest.mark.timeout(200)
 def test_a_store_of_version_0_5_goes_on_with_its_join_links_and_corrections(tmp_path: Path) -> None:
     unpack(FOLDER / "store-f53f83f5.tar.gz", tmp_path / "store")
     weights = json.loads((FOLDER / "store-f53f83f5.json").read_text())
@@ -177,6 +180,7 @@ def test_a_store_of_version_0_5_goes_on_with_its_join_links_and_corrections(tmp_
         run.stop()
 
 
+@pytest.mark.timeout(200)
 def test_a_store_of_version_0_6_goes_on_with_its_home_links_organizer_and_erasure(tmp_path: Path) -> None:
     unpack(FOLDER / "store-1ac66107.tar.gz", tmp_path / "store")
     weights = json.loads((FOLDER / "store-1ac66107.json").read_text())
@@ -201,5 +205,6 @@ def test_a_store_of_version_0_6_goes_on_with_its_home_links_organizer_and_erasur
         run.stop()
 
 
+@pytest.mark.timeout(200)
 def test_http_routes_and_metrics_have_all_fields_of_the_last_release(tmp_path: Path) -> None:
     assert routes.gone(routes.all_forms(tmp_path)) == {}

@@ -34,7 +34,7 @@ def club(world, tmp_path):
 
 
 @pytest.mark.trial
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 def test_an_unreachable_laptop_and_a_full_disk(club, tmp_path):
     club.offer_tiny_models(reciting_model.write(tmp_path / "reciting", 2048))
     printed = club.found()

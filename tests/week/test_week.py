@@ -20,7 +20,7 @@ from tests.week.story import Story
 world = test_tutorials.world
 
 
-@pytest.mark.timeout(1800)
+@pytest.mark.timeout(1500)
 @pytest.mark.parametrize(
     "behind_nat", [pytest.param(False, marks=pytest.mark.trial), pytest.param(True, marks=pytest.mark.trial(long=True))]
 )

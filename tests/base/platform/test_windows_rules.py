@@ -234,6 +234,7 @@ def test_what_a_file_system_lacks_is_told(rules, root, file_system, lacks):
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(200)
 def test_a_network_trains_serves_mirrors_and_exports(rules, root, monkeypatch):
     from typer.testing import CliRunner
 

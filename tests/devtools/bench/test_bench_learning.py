@@ -112,6 +112,7 @@ def test_unknown_links_are_refused_before_the_week_begins(tmp_path):
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(600)
 def test_a_killed_run_continues_and_asks_about_the_changed_documents(tmp_path):
     week, home, steps = shutil.copytree(WEEK, tmp_path / "week"), tmp_path / "home", 40
     for name, word in (

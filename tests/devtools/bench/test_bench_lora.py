@@ -31,6 +31,7 @@ def bench(tmp_path, monkeypatch, peft):  # noqa: F811
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("case", ["unequal", "checkpointing", "float32"])
 def test_speed_and_memory_are_compared_with_peft_and_the_plan(bench, case):
     found = bench("--only", case, "--steps", "2")
@@ -42,6 +43,7 @@ def test_speed_and_memory_are_compared_with_peft_and_the_plan(bench, case):
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(300)
 def test_both_adapters_lower_the_loss_of_the_served_model(bench, monkeypatch):
     monkeypatch.setattr(finetune_quality, "CONTEXT", 128)
     found = bench("--only", "quality", "--steps", "20", "--seed", "2")
@@ -67,6 +69,7 @@ def test_an_option_of_the_lora_benchmark_needs_lora():
 
 
 @pytest.mark.trial(long=True)
+@pytest.mark.timeout(300)
 def test_a_gguf_file_is_compared_with_its_model_in_int8(tmp_path, monkeypatch):
     monkeypatch.setattr(finetune_lora, "WORDS", 10)
     file, folder = tmp_path / "small.gguf", tmp_path / "dequantized"

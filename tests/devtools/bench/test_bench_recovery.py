@@ -75,6 +75,7 @@ def test_only_recovery_has_a_long_form() -> None:
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(400)
 def test_real_deaths_and_a_real_checkpoint_are_measured(tmp_path: Path) -> None:
     model = templates.gpt(layers=2, dim=32, heads=2, vocab=256, context=16)
     with (

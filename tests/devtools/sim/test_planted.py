@@ -74,6 +74,7 @@ def check(planted: Planted, hint: int) -> None:
 
 
 @pytest.mark.parametrize("planted", PLANTED, ids=lambda planted: planted.name)
+@pytest.mark.timeout(300)
 def test_a_planted_bug_is_found(planted: Planted) -> None:
     check(planted, hints()[planted.name])
 

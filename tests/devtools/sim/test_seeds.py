@@ -40,11 +40,13 @@ def test_a_few_seeds_beyond_those_of_the_trials(seed: int) -> None:
 
 @pytest.mark.trial
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
+@pytest.mark.timeout(300)
 def test_every_invariant_holds(first: int) -> None:
     assert [f"{o.violation} replay: {o.replay}" for o in outcomes(first) if not o.ok] == []
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(300)
 def test_a_trace_does_not_depend_on_the_hash_seed() -> None:
     """Sets of strings iterate in another order under another hash seed: nothing may follow from it."""
     hash_seed = "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1"
@@ -59,6 +61,7 @@ def test_a_trace_does_not_depend_on_the_hash_seed() -> None:
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(300)
 def test_seeds_meet_what_they_are_for() -> None:
     """Otherwise the seeds would prove little: faults strike, sessions roll back, and still finish."""
     all_stats = [outcome.stats for first in (0, CHUNK) for outcome in outcomes(first)]

@@ -374,6 +374,7 @@ async def test_sentences_that_address_the_assistant_are_only_given_if_they_are_k
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(400)
 async def test_the_real_encoder_tells_general_questions_from_those_about_the_community(default_encoder, tmp_path):
     store = decided("Lockers now cost 30 euros.")
     store.set_encoder(default_encoder)

@@ -18,7 +18,7 @@ from tests.gateway.serving import Model
 
 VIEWS = ("Model", "Machines", "Runs", "Events", "Datasets", "Releases", "Overview")
 
-pytestmark = pytest.mark.trial
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(300)]
 
 
 @pytest.fixture

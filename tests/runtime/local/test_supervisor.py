@@ -23,7 +23,7 @@ from dcnr.runtime.local.supervisor import PROCESSES, FaultSetup, LocalNetwork, O
 from tests.blocking_calls import no_blocking_call_on_the_loop  # noqa: F401
 from tests.children import children_running
 
-pytestmark = [pytest.mark.trial, pytest.mark.plain_processes]
+pytestmark = [pytest.mark.trial, pytest.mark.plain_processes, pytest.mark.timeout(400)]
 
 ORCHESTRATOR_BYTES_MOST = 150_000_000
 PR_SET_CHILD_SUBREAPER = 36  # Of linux/prctl.h.

@@ -462,6 +462,7 @@ class TestBadNetwork:
             asyncio.run(S3Store("bucket", None, f"http://127.0.0.1:{port}", LIMITS).create("a", b""))
 
 
+@pytest.mark.timeout(300)
 class TestKilledServer:
     @pytest.mark.trial
     async def test_acknowledged_objects_survive_a_crash(
