@@ -30,6 +30,9 @@ from tests.e2e.test_exact import text_like_columns, train
 from tests.s3_server import S3Server
 from tests.waiting import until
 
+pytestmark = pytest.mark.timeout(400)  # Many starts of processes, on machines that do other things meanwhile.
+
+
 MODEL = dcnr.templates.gpt(layers=1, dim=16, heads=2, vocab=64, context=16, dropout=0.1)
 """So small that a busy machine does many steps between the faults."""
 
@@ -131,9 +134,7 @@ def befall(address: str, environment: dict[str, str], plan: Plan) -> None:
     assert [(fault["fault"], name) for fault, name in zip(told["faults"], named, strict=True)] == list(plan.befalls)
     assert [fault["skipped"] for fault in told["faults"]] == [""] * len(planned)
     assert all(fault["regain_s"] >= fault["next_step_s"] > 0 for fault in told["faults"])
-    assert not told["faults"][0]["idle"]
-    # The report attributes a placement to the newest fault, and on a busy machine the second one comes first.
-    assert any(fault["placed_anew"] for fault in told["faults"][:2])
+    assert told["faults"][0]["placed_anew"]
     assert told["lost_steps"] == []
     assert told["windows"]
     assert all(window["equal"] for window in told["windows"])

@@ -411,6 +411,16 @@ def test_a_session_that_finished_need_not_go_on() -> None:
     assert list(report.complaints()) == []
 
 
+def test_a_placement_belongs_to_a_killed_host_although_another_fault_has_come_first() -> None:
+    report = Report(step=10)
+    report.add(row(100.0, 10))
+    report.add(FaultOutcome(fault=STOP, name="pnode-1", at_s=102.0, done_before=10, idle=True))
+    told(report, [(102.5, placed(5))])
+    assert [each.remark for each in report.rows] == ["placed anew", "idle"]
+    told(report, [(108.0, placed(5))])
+    assert [each.remark for each in report.rows] == ["placed anew", "placed anew"]
+
+
 def test_the_table_has_a_line_for_every_fault(capsys: pytest.CaptureFixture[str]) -> None:
     report = Report(step=10, verdicts=[verdict()])
     report.add(row(100.0, 10))

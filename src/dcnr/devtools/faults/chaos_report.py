@@ -40,6 +40,11 @@ class FaultOutcome:
     """Newest finished step when the session was placed again after the fault; -1 = it was not, as when the orchestrator was the victim."""
 
     @property
+    def awaits_placement(self) -> bool:
+        """Whether the fault has killed a host of the session, which has not been placed again since."""
+        return self.fault.kind == "kill" and self.name.startswith("pnode") and not self.idle and self.lost_step < 0
+
+    @property
     def remark(self) -> str:
         if self.idle and self.lost_step < 0:
             return "idle"
@@ -98,9 +103,10 @@ class Report:
                         row.regain_s = round(now_s - row.at_s, 3)
                         regained.append(row)
             case Placed() if self.done:
-                # The newest fault is the most likely cause; earlier faults continue to wait for their step.
-                row = self.done[-1]
-                row.lost_step, row.regain_s = self.step, None
+                # Without a killed host, the newest fault is the most likely cause. Others still wait for their step.
+                causes = [row for row in self.done if row.awaits_placement] or self.done[-1:]
+                for row in causes:
+                    row.lost_step, row.regain_s = self.step, None
             case Finished():
                 self.finished = True
             case _:
